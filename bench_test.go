@@ -36,7 +36,9 @@ func BenchmarkWatches(b *testing.B) {
 			return cp.Merge(w, cp.Of[thing](func(thing) string { return "" }))
 		},
 		"Join": func(w cp.Watch[thing]) cp.Watch[thing] {
-			return cp.Join(w, cp.Of[thing](func(thing) string { return "" }), func(thing) string { return "x" }, func(t thing, _ *thing) (thing, bool) { return t, true })
+			return cp.Join(w, cp.Of[thing](func(thing) string {
+				return ""
+			}), func(thing) string { return "x" }, func(t thing, _ *thing) (thing, bool) { return t, true })
 		},
 	} {
 		b.Run(name, func(b *testing.B) {

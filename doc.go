@@ -9,20 +9,20 @@
 //     typed tables
 //   - membership discovers members and detects their failures
 //   - scheduler places pods on nodes, and explains why a pod does not fit; scheduler/loop drives it from watches
-//   - service computes endpoints from services and pods; service/proxy serves them at virtual addresses, in the kernel or
-//     in user space; service/gateway takes HTTP and other traffic to them from outside
+//   - service computes endpoints from services and pods; service/proxy serves them at virtual addresses, in the kernel
+//     or in user space; service/gateway takes HTTP and other traffic to them from outside
 //   - dns serves the names of services, and forwards other queries
 //   - netpolicy evaluates and enforces network policies, and names the rule behind each decision
 //
-// An application links the parts that it needs and passes changes from one to the next. Package cluster does that for all six,
-// and adds the controllers of cluster/workload: start there to run pods.
+// An application links the parts that it needs and passes changes from one to the next. Package cluster does that for
+// all six, and adds the controllers of cluster/workload: start there to run pods.
 //
 // # Changes
 //
 // Desired state enters a part through functions such as SetPod(Pod) error and DeletePod(key string) error. They are
-// idempotent: setting the same value again or deleting a missing key changes nothing. A part publishes changes through a
-// method that is a [Watch]: a Put for every existing key, one Synced, then every change in order, and finally an error.
-// [Follow] connects the two:
+// idempotent: setting the same value again or deleting a missing key changes nothing. A part publishes changes through
+// a method that is a [Watch]: a Put for every existing key, one Synced, then every change in order, and finally an
+// error. [Follow] connects the two:
 //
 //	g, ctx := errgroup.WithContext(ctx)
 //	g.Go(func() error {
@@ -39,23 +39,23 @@
 //
 // Three rules make this safe:
 //
-//   - A part is unsynced until it has a complete snapshot of its inputs. Until then no data plane removes anything, so a
-//     restart interrupts no traffic.
+//   - A part is unsynced until it has a complete snapshot of its inputs. Until then no data plane removes anything, so
+//     a restart interrupts no traffic.
 //   - An invalid value is rejected with a [*FieldError]. The part continues, and keeps the last valid value.
-//   - Revisions order changes across watches. Synced and Progress carry the store revision up to which everything has been
-//     sent, each part passes it on, and WaitRevision waits for it.
+//   - Revisions order changes across watches. Synced and Progress carry the store revision up to which everything has
+//     been sent, each part passes it on, and WaitRevision waits for it.
 //
 // # Shared types
 //
-// Types that several parts use are defined here: [Labels] and [Selector]; the network's view of a [Namespace], [Node] and
-// [Pod]; and [Service] with [EndpointSlice]. [Service.For] selects endpoints for all data planes. These types are flat
-// structs. Their JSON form is that of Kubernetes 1.37, decoded strictly and with the API server's defaults, so the
+// Types that several parts use are defined here: [Labels] and [Selector]; the network's view of a [Namespace], [Node]
+// and [Pod]; and [Service] with [EndpointSlice]. [Service.For] selects endpoints for all data planes. These types are
+// flat structs. Their JSON form is that of Kubernetes 1.37, decoded strictly and with the API server's defaults, so the
 // manifests of an existing cluster are valid input:
 //
 //	kubectl get services,endpointslices -A -o json
 //
-// Nodes and running pods exist whatever their manifests say, so their unknown or invalid fields are no error. They are left
-// out, and named in Node.Unread and Pod.Unread.
+// Nodes and running pods exist whatever their manifests say, so their unknown or invalid fields are no error. They are
+// left out, and named in Node.Unread and Pod.Unread.
 //
 // Methods of plain values are safe for concurrent use as long as the value is not modified. Other types are safe for
 // concurrent use unless their documentation says otherwise.

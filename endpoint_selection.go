@@ -45,21 +45,21 @@ type Target struct {
 	Port uint16
 }
 
-// For selects the targets of the service port named port, in one address family, for a data plane that runs on node in zone.
-// It is a pure function and the only implementation of endpoint selection; every data plane uses it. The rules are those of
-// kube-proxy in Kubernetes 1.37 (pkg/proxy/topology.go; KEP-1669, KEP-2086 and KEP-3015).
+// For selects the targets of the service port named port, in one address family, for a data plane that runs on node in
+// zone. It is a pure function and the only implementation of endpoint selection; every data plane uses it. The rules
+// are those of kube-proxy in Kubernetes 1.37 (pkg/proxy/topology.go; KEP-1669, KEP-2086 and KEP-3015).
 //
-// Under policy Cluster, traffic goes to the ready endpoints. If all of them have node hints and at least one hint names this
-// node, only the endpoints hinted for this node are used. Otherwise the same rule is tried with zone hints, and otherwise
-// all ready endpoints are used. If no endpoint is ready, the endpoints that are terminating but still serving are used,
-// regardless of hints.
+// Under policy Cluster, traffic goes to the ready endpoints. If all of them have node hints and at least one hint names
+// this node, only the endpoints hinted for this node are used. Otherwise the same rule is tried with zone hints, and
+// otherwise all ready endpoints are used. If no endpoint is ready, the endpoints that are terminating but still serving
+// are used, regardless of hints.
 //
-// Under policy Local, the same two steps (ready, then terminating) apply to the endpoints on this node, without hints. If
-// there is no such endpoint, the verdict is Drop when another node could serve the traffic, and Reject otherwise. Ready and
-// terminating endpoints are never mixed.
+// Under policy Local, the same two steps (ready, then terminating) apply to the endpoints on this node, without hints.
+// If there is no such endpoint, the verdict is Drop when another node could serve the traffic, and Reject otherwise.
+// Ready and terminating endpoints are never mixed.
 //
-// An address shared by several endpoints counts once: an endpoint that is not terminating is preferred, then one that is
-// ready.
+// An address shared by several endpoints counts once: an endpoint that is not terminating is preferred, then one that
+// is ready.
 func (s Service) For(port string, ipv6 bool, node, zone string, from Origin) (targets []Target, verdict Verdict) {
 	all := s.portTargets(port, ipv6)
 	policy := PolicyCluster
@@ -90,8 +90,8 @@ func (s Service) For(port string, ipv6 bool, node, zone string, from Origin) (ta
 // isFallback reports whether the endpoint may be used when no endpoint is ready.
 func (e *Endpoint) isFallback() bool { return !e.Ready && e.Serving && e.Terminating }
 
-// usableTargets returns the ready targets that fit or, if there are none, the fallback targets that fit. It filters all in
-// place.
+// usableTargets returns the ready targets that fit or, if there are none, the fallback targets that fit. It filters all
+// in place.
 func usableTargets(all []Target, fits func(*Endpoint) bool) []Target {
 	ready := false
 	for i := range all {
@@ -143,7 +143,9 @@ func (s *Service) portTargets(port string, ipv6 bool) []Target {
 		if sl == nil || sl.IPv6 != ipv6 || len(sl.Endpoints) == 0 {
 			continue
 		}
-		p := slices.IndexFunc(sl.Ports, func(p EndpointPort) bool { return p.Name == port && p.Protocol.orTCP() == s.Ports[i].Protocol.orTCP() })
+		p := slices.IndexFunc(sl.Ports, func(p EndpointPort) bool {
+			return p.Name == port && p.Protocol.orTCP() == s.Ports[i].Protocol.orTCP()
+		})
 		if p >= 0 && sl.Ports[p].Port != 0 {
 			from, ports, total = append(from, sl), append(ports, sl.Ports[p].Port), total+len(sl.Endpoints)
 		}
@@ -156,7 +158,8 @@ func (s *Service) portTargets(port string, ipv6 bool) []Target {
 			if i, twice := first[at]; !twice {
 				first[at] = len(all)
 				all = append(all, Target{e, ports[n]})
-			} else if old := &all[i]; old.Terminating && !e.Terminating || old.Terminating == e.Terminating && !old.Ready && e.Ready {
+			} else if old := &all[i]; old.Terminating && !e.Terminating ||
+				old.Terminating == e.Terminating && !old.Ready && e.Ready {
 				old.Endpoint = e
 			}
 		}

@@ -80,7 +80,12 @@ func TestFor(t *testing.T) {
 			for _, line := range c.eps {
 				sl.Endpoints = append(sl.Endpoints, parseEndpoint(line))
 			}
-			s := cp.Service{Ports: []cp.ServicePort{{Name: "p", Port: 1}}, InternalPolicy: c.internal, ExternalPolicy: c.external, Slices: []*cp.EndpointSlice{sl}}
+			s := cp.Service{
+				Ports:          []cp.ServicePort{{Name: "p", Port: 1}},
+				InternalPolicy: c.internal,
+				ExternalPolicy: c.external,
+				Slices:         []*cp.EndpointSlice{sl},
+			}
 			use, none := s.For("p", false, "n1", "z1", c.from)
 			if got := formatSelection(use, none); got != c.want {
 				t.Errorf("got %s, want %s", got, c.want)
@@ -106,13 +111,22 @@ func formatSelection(use []cp.Target, none cp.Verdict) string {
 // Slices are selected by port, protocol and IP family. Two slices may resolve a port differently.
 func TestForPicksSlices(t *testing.T) {
 	slice := func(ipv6 bool, addr string, ports ...cp.EndpointPort) *cp.EndpointSlice {
-		return &cp.EndpointSlice{IPv6: ipv6, Ports: ports, Endpoints: []cp.Endpoint{{Addr: netip.MustParseAddr(addr), Ready: true}}}
+		return &cp.EndpointSlice{
+			IPv6:      ipv6,
+			Ports:     ports,
+			Endpoints: []cp.Endpoint{{Addr: netip.MustParseAddr(addr), Ready: true}},
+		}
 	}
 	s := cp.Service{
 		Ports: []cp.ServicePort{{Name: "a", Port: 1}, {Name: "b", Protocol: cp.UDP, Port: 1}},
 		Slices: []*cp.EndpointSlice{
-			slice(false, "10.0.0.1", cp.EndpointPort{Name: "a", Port: 80}, cp.EndpointPort{Name: "b", Protocol: cp.UDP, Port: 53}),
-			slice(false, "10.0.0.2", cp.EndpointPort{Name: "a", Protocol: cp.TCP, Port: 81}, cp.EndpointPort{Name: "b", Port: 53}),
+			slice(false, "10.0.0.1", cp.EndpointPort{Name: "a", Port: 80}, cp.EndpointPort{
+				Name:     "b",
+				Protocol: cp.UDP,
+				Port:     53,
+			}),
+			slice(false, "10.0.0.2", cp.EndpointPort{Name: "a", Protocol: cp.TCP, Port: 81},
+				cp.EndpointPort{Name: "b", Port: 53}),
 			slice(false, "10.0.0.1", cp.EndpointPort{Name: "a", Port: 82}),
 			slice(true, "fd00::1", cp.EndpointPort{Name: "a", Port: 80}),
 			slice(false, "10.0.0.3", cp.EndpointPort{Name: "a"}),
@@ -198,7 +212,8 @@ func referenceFor(s cp.Service, port string, ipv6 bool, node, zone string, from 
 	last := func(o one) bool { return !o.Ready && o.Serving && o.Terminating }
 	here := func(o one) bool { return node != "" && o.Node == node }
 	and := func(f, g func(one) bool) func(one) bool { return func(o one) bool { return f(o) && g(o) } }
-	isLocal := from == cp.ToVIP && s.InternalPolicy == cp.PolicyLocal || from == cp.FromOutside && s.ExternalPolicy == cp.PolicyLocal
+	isLocal := from == cp.ToVIP && s.InternalPolicy == cp.PolicyLocal ||
+		from == cp.FromOutside && s.ExternalPolicy == cp.PolicyLocal
 	var used func(one) bool
 	switch {
 	case isLocal && count(and(ready, here)) > 0:
@@ -237,21 +252,33 @@ func referenceFor(s cp.Service, port string, ipv6 bool, node, zone string, from 
 func randomService(rnd *rand.Rand) cp.Service {
 	pick := func(ss ...string) string { return ss[rnd.IntN(len(ss))] }
 	s := cp.Service{
-		Ports:          []cp.ServicePort{{Name: "a", Port: 1, Protocol: cp.Protocol(pick("", "TCP"))}, {Name: "b", Port: 2, Protocol: cp.UDP}},
-		InternalPolicy: cp.TrafficPolicy(pick("", "Cluster", "Local")), ExternalPolicy: cp.TrafficPolicy(pick("", "Cluster", "Local")),
+		Ports: []cp.ServicePort{
+			{Name: "a", Port: 1, Protocol: cp.Protocol(pick("", "TCP"))},
+			{Name: "b", Port: 2, Protocol: cp.UDP},
+		},
+		InternalPolicy: cp.TrafficPolicy(pick("", "Cluster", "Local")),
+		ExternalPolicy: cp.TrafficPolicy(pick("", "Cluster", "Local")),
 	}
 	hints := rnd.IntN(4) // none, few, most, all
 	for range rnd.IntN(4) {
 		sl := &cp.EndpointSlice{IPv6: rnd.IntN(4) == 0}
 		for _, name := range []string{"a", "b"} {
 			if rnd.IntN(5) > 0 {
-				sl.Ports = append(sl.Ports, cp.EndpointPort{Name: name, Port: uint16(rnd.IntN(3)), Protocol: cp.Protocol(pick("", "TCP", "UDP"))})
+				sl.Ports = append(sl.Ports, cp.EndpointPort{
+					Name:     name,
+					Port:     uint16(rnd.IntN(3)),
+					Protocol: cp.Protocol(pick("", "TCP", "UDP")),
+				})
 			}
 		}
 		for range rnd.IntN(5) {
 			e := cp.Endpoint{
-				Addr: netip.AddrFrom4([4]byte{10, 0, 0, byte(1 + rnd.IntN(8))}), Node: pick("n1", "n2", "n3", ""), Zone: pick("z1", "z2"),
-				Ready: rnd.IntN(2) == 0, Serving: rnd.IntN(3) > 0, Terminating: rnd.IntN(3) == 0,
+				Addr:        netip.AddrFrom4([4]byte{10, 0, 0, byte(1 + rnd.IntN(8))}),
+				Node:        pick("n1", "n2", "n3", ""),
+				Zone:        pick("z1", "z2"),
+				Ready:       rnd.IntN(2) == 0,
+				Serving:     rnd.IntN(3) > 0,
+				Terminating: rnd.IntN(3) == 0,
 			}
 			if rnd.IntN(3) < hints {
 				e.ForNodes = []string{pick("n1", "n2", "n3")}
@@ -283,7 +310,8 @@ func TestForAgainstReference(t *testing.T) {
 					slices.Sort(got)
 					slices.Sort(want)
 					if none != verdict || !slices.Equal(got, want) {
-						t.Fatalf("%+v\nport %s node %q from %d: got %d %v\nwant %d %v", s, port, node, from, none, got, verdict, want)
+						t.Fatalf("%+v\nport %s node %q from %d: got %d %v\nwant %d %v",
+							s, port, node, from, none, got, verdict, want)
 					}
 					verdicts[none]++
 				}
@@ -306,7 +334,11 @@ func BenchmarkFor(b *testing.B) {
 					s.Slices = append(s.Slices, &cp.EndpointSlice{Ports: []cp.EndpointPort{{Name: "p", Port: 8080}}})
 				}
 				sl := s.Slices[len(s.Slices)-1]
-				sl.Endpoints = append(sl.Endpoints, cp.Endpoint{Addr: netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}), Ready: true, Serving: true})
+				sl.Endpoints = append(sl.Endpoints, cp.Endpoint{
+					Addr:    netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}),
+					Ready:   true,
+					Serving: true,
+				})
 			}
 			b.ReportAllocs()
 			for b.Loop() {

@@ -2,12 +2,12 @@ package clusterparts
 
 import "net/netip"
 
-// EndpointSlice holds endpoints of a service that share an address family and ports: up to 100 if a tracker writes it, up to
-// 1,000 if it is manually managed.
+// EndpointSlice holds endpoints of a service that share an address family and ports: up to 100 if a tracker writes it,
+// up to 1,000 if it is manually managed.
 //
 // Its JSON form is Kubernetes' discovery.k8s.io/v1 EndpointSlice. Service and ManagedBy are encoded as the labels
-// [LabelServiceName] and [LabelManagedBy], which do not appear in Labels. Only the first address of an endpoint is used.
-// Kubernetes has no field for weights, so they are encoded in the annotation [AnnotationWeights].
+// [LabelServiceName] and [LabelManagedBy], which do not appear in Labels. Only the first address of an endpoint is
+// used. Kubernetes has no field for weights, so they are encoded in the annotation [AnnotationWeights].
 type EndpointSlice struct {
 	Namespace, Name string
 	Service         string // name of the service in the same namespace

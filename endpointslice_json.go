@@ -12,8 +12,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// UnmarshalJSON strictly decodes and validates a discovery.k8s.io/v1 EndpointSlice. The error joins a [*FieldError] for each
-// invalid field. The addressType FQDN is rejected, because no data plane can use it.
+// UnmarshalJSON strictly decodes and validates a discovery.k8s.io/v1 EndpointSlice. The error joins a [*FieldError] for
+// each invalid field. The addressType FQDN is rejected, because no data plane can use it.
 func (s *EndpointSlice) UnmarshalJSON(data []byte) error {
 	v, err := decodeObject(data, &kubeSlice{}, discoveryV1, "EndpointSlice", (*EndpointSlice).validateFields)
 	if err == nil {
@@ -117,8 +117,13 @@ func encodeWeights(es []Endpoint) map[string]string {
 // MarshalJSON encodes a discovery.k8s.io/v1 EndpointSlice.
 func (s EndpointSlice) MarshalJSON() ([]byte, error) {
 	k := kubeSlice{
-		TypeMeta:    manifest.TypeMeta{APIVersion: discoveryV1, Kind: "EndpointSlice"},
-		Metadata:    manifest.Meta{Namespace: s.Namespace, Name: s.Name, Labels: maps.Clone(s.Labels), Annotations: encodeWeights(s.Endpoints)},
+		TypeMeta: manifest.TypeMeta{APIVersion: discoveryV1, Kind: "EndpointSlice"},
+		Metadata: manifest.Meta{
+			Namespace:   s.Namespace,
+			Name:        s.Name,
+			Labels:      maps.Clone(s.Labels),
+			Annotations: encodeWeights(s.Endpoints),
+		},
 		AddressType: string(IPv4), Endpoints: []kubeEndpoint{}, Ports: []kubeEndpointPort{},
 	}
 	if s.IPv6 {
@@ -134,7 +139,12 @@ func (s EndpointSlice) MarshalJSON() ([]byte, error) {
 	}
 	for _, p := range s.Ports {
 		name, protocol := p.Name, string(p.Protocol.orTCP())
-		k.Ports = append(k.Ports, kubeEndpointPort{Name: &name, Protocol: &protocol, Port: pointerOrNil(int32(p.Port)), AppProtocol: pointerOrNil(p.AppProtocol)})
+		k.Ports = append(k.Ports, kubeEndpointPort{
+			Name:        &name,
+			Protocol:    &protocol,
+			Port:        pointerOrNil(int32(p.Port)),
+			AppProtocol: pointerOrNil(p.AppProtocol),
+		})
 	}
 	for _, e := range s.Endpoints {
 		ke := kubeEndpoint{

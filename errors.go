@@ -10,8 +10,9 @@ import (
 // ErrClosed is reported by every part after Close, possibly wrapped. Compare with errors.Is.
 var ErrClosed = errors.New("clusterparts: closed")
 
-// FieldError rejects one invalid value. The part that returns it is still healthy: it keeps the last valid value for that
-// key, and [Follow] continues. A value with several invalid fields yields an error that joins one FieldError for each.
+// FieldError rejects one invalid value. The part that returns it is still healthy: it keeps the last valid value for
+// that key, and [Follow] continues. A value with several invalid fields yields an error that joins one FieldError for
+// each.
 type FieldError struct {
 	Object string // the rejected object: "Service default/web", "raftstore.Config"
 	Path   string // the field in Kubernetes' notation: "spec.ports[0].port"; empty for the whole object

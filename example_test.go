@@ -31,7 +31,11 @@ func ExampleParseSelector() {
 }
 
 func ExampleNewSelector() {
-	s, err := cp.NewSelector(cp.Labels{"app": "web"}, cp.Requirement{Key: "tier", Operator: cp.OpNotIn, Values: []string{"test"}})
+	s, err := cp.NewSelector(cp.Labels{"app": "web"}, cp.Requirement{
+		Key:      "tier",
+		Operator: cp.OpNotIn,
+		Values:   []string{"test"},
+	})
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -80,7 +84,8 @@ func ExampleFollow() {
 }
 
 func ExampleMap() {
-	pods := cp.Of(cp.Pod.Key, cp.Pod{Name: "a", Ready: true, Addrs: []netip.Addr{netip.MustParseAddr("10.0.0.7")}}, cp.Pod{Name: "b"})
+	pods := cp.Of(cp.Pod.Key, cp.Pod{Name: "a", Ready: true, Addrs: []netip.Addr{netip.MustParseAddr("10.0.0.7")}},
+		cp.Pod{Name: "b"})
 	ready := cp.Map(pods, func(p cp.Pod) (netip.Addr, bool) {
 		if !p.Ready || len(p.Addrs) == 0 {
 			return netip.Addr{}, false

@@ -10,22 +10,23 @@ import (
 	"sync/atomic"
 )
 
-// ErrInputBusy is returned by Follow when another call is already following an [Input]. An Input tracks the keys of only one
-// consumer.
+// ErrInputBusy is returned by Follow when another call is already following an [Input]. An Input tracks the keys of
+// only one consumer.
 var ErrInputBusy = errors.New("clusterparts: input is already being followed")
 
 // ErrWatchEnded is reported by Follow and Merge when a watch breaks its contract by ending without an error.
 var ErrWatchEnded = errors.New("clusterparts: watch ended without an error")
 
-// Input pairs a watch with the functions that consume its events; [In] creates one. Copies of an Input share their state.
+// Input pairs a watch with the functions that consume its events; [In] creates one. Copies of an Input share their
+// state.
 //
-// An Input remembers the keys that it has delivered. Following it again after a failure therefore repairs the consumer: keys
-// that disappeared in the meantime are deleted.
+// An Input remembers the keys that it has delivered. Following it again after a failure therefore repairs the consumer:
+// keys that disappeared in the meantime are deleted.
 type Input struct{ state *inputState }
 
-// In creates an Input from a watch and the set and delete functions of the part that follows it. Either function may be nil.
-// del receives the Key of the value that was passed to set, which may differ from the key in the watch. If two keys of the
-// watch carry values with the same Key, the latest one wins.
+// In creates an Input from a watch and the set and delete functions of the part that follows it. Either function may be
+// nil. del receives the Key of the value that was passed to set, which may differ from the key in the watch. If two
+// keys of the watch carry values with the same Key, the latest one wins.
 func In[T Keyed](watch Watch[T], set func(T) error, del func(key string) error) Input {
 	in := newInputState(del)
 	if watch != nil {
@@ -34,14 +35,14 @@ func In[T Keyed](watch Watch[T], set func(T) error, del func(key string) error) 
 	return Input{in}
 }
 
-// Follow delivers the events of the inputs' watches to a part. It calls sync once all inputs have sent Synced, and again
-// whenever the lowest revision among them advances. Inputs without revisions do not count; the revision is 0 if none has
-// one. Nothing is deleted before all inputs are synced, because one input's snapshot may make sense only together with
-// another's. Calls to set, delete and sync never overlap.
+// Follow delivers the events of the inputs' watches to a part. It calls sync once all inputs have sent Synced, and
+// again whenever the lowest revision among them advances. Inputs without revisions do not count; the revision is 0 if
+// none has one. Nothing is deleted before all inputs are synced, because one input's snapshot may make sense only
+// together with another's. Calls to set, delete and sync never overlap.
 //
-// A [*FieldError] from set, delete or sync (or several, joined) only rejects a value: the part has counted and logged it,
-// and Follow continues. Any other error stops Follow, as does a watch that ends. Follow returns nil if and only if ctx has
-// ended. It leaves no goroutine behind and may be called again with the same inputs.
+// A [*FieldError] from set, delete or sync (or several, joined) only rejects a value: the part has counted and logged
+// it, and Follow continues. Any other error stops Follow, as does a watch that ends. Follow returns nil if and only if
+// ctx has ended. It leaves no goroutine behind and may be called again with the same inputs.
 func Follow(ctx context.Context, sync func(rev uint64) error, inputs ...Input) error {
 	var errs []error
 	for i, in := range inputs {
@@ -59,7 +60,13 @@ func Follow(ctx context.Context, sync func(rev uint64) error, inputs ...Input) e
 	if len(errs) > 0 {
 		return errors.Join(errs...)
 	}
-	f := &follower{inputs: inputs, sync: sync, synced: make([]bool, len(inputs)), waiting: len(inputs), reached: make([]uint64, len(inputs))}
+	f := &follower{
+		inputs:  inputs,
+		sync:    sync,
+		synced:  make([]bool, len(inputs)),
+		waiting: len(inputs),
+		reached: make([]uint64, len(inputs)),
+	}
 	return f.runInputs(ctx)
 }
 
@@ -177,7 +184,11 @@ func (s *typedSource[T]) consumeWatch(ctx context.Context, f *follower, i int) e
 	for ev, err := range s.watch(ctx) {
 		if err == nil {
 			s.value = ev.Value
-			err = f.inputs[i].state.deliverEvent(ctx, f, i, Event[struct{}]{Op: ev.Op, Key: ev.Key, Revision: ev.Revision})
+			err = f.inputs[i].state.deliverEvent(ctx, f, i, Event[struct{}]{
+				Op:       ev.Op,
+				Key:      ev.Key,
+				Revision: ev.Revision,
+			})
 		}
 		if err != nil {
 			return err
@@ -217,7 +228,13 @@ type delivery struct {
 
 //go:noinline
 func newInputState(del func(key string) error) *inputState {
-	return &inputState{del: del, delivered: map[string]delivery{}, carried: map[string]string{}, owner: map[string]string{}, stale: map[string]bool{}}
+	return &inputState{
+		del:       del,
+		delivered: map[string]delivery{},
+		carried:   map[string]string{},
+		owner:     map[string]string{},
+		stale:     map[string]bool{},
+	}
 }
 
 func (in *inputState) tryAcquire() bool { return in.busy.CompareAndSwap(false, true) }

@@ -126,13 +126,23 @@ func TestFollowCalls(t *testing.T) {
 		{"an unknown Op is ignored", []cp.Event[word]{{Op: 99, Key: "x"}, put("a", "a"), {Op: 0}, synced, {Op: 77, Key: "a"}}, "+a sync@0"},
 		{
 			"revisions", []cp.Event[word]{
-				{Op: cp.Put, Key: "a", Value: "a", Revision: 9}, {Op: cp.Progress, Revision: 4}, {Op: cp.Synced, Revision: 5}, {Op: cp.Put, Key: "a", Value: "a", Revision: 6},
-				{Op: cp.Progress, Revision: 6}, {Op: cp.Progress, Revision: 6}, {Op: cp.Reset}, {Op: cp.Put, Key: "a", Value: "a", Revision: 6}, {Op: cp.Synced, Revision: 8},
+				{Op: cp.Put, Key: "a", Value: "a", Revision: 9},
+				{Op: cp.Progress, Revision: 4},
+				{Op: cp.Synced, Revision: 5},
+				{Op: cp.Put, Key: "a", Value: "a", Revision: 6},
+				{Op: cp.Progress, Revision: 6},
+				{Op: cp.Progress, Revision: 6},
+				{Op: cp.Reset},
+				{Op: cp.Put, Key: "a", Value: "a", Revision: 6},
+				{Op: cp.Synced, Revision: 8},
 			}, "+a sync@5 +a sync@6 +a sync@8",
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			if got := runFollow(t, func(cs *callRecorder) []cp.Input { return []cp.Input{cs.in(scriptedWatch(nil, c.evs...))} }); got != c.want {
+			got := runFollow(t, func(cs *callRecorder) []cp.Input {
+				return []cp.Input{cs.in(scriptedWatch(nil, c.evs...))}
+			})
+			if got != c.want {
 				t.Errorf("got  %s\nwant %s", got, c.want)
 			}
 		})
@@ -143,7 +153,9 @@ func TestFollowCalls(t *testing.T) {
 func TestFollowRevision(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := new(watchtest.Store)
-		a, b, plain := watchtest.NewSource(store, makeThing), watchtest.NewSource(store, makeThing), watchtest.NewSource(nil, makeThing)
+		a := watchtest.NewSource(store, makeThing)
+		b := watchtest.NewSource(store, makeThing)
+		plain := watchtest.NewSource(nil, makeThing)
 		c := &callRecorder{}
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
@@ -181,7 +193,8 @@ func TestFollowDeletesOnceAllAreSynced(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		ins := []cp.Input{
-			c.in(scriptedWatch(nil, put("a", "a"), put("b", "b"), put("c", "c"), synced, del("b"), del("c"), put("c", "c:2"), resetting, put("c", "c:3"), synced)),
+			c.in(scriptedWatch(nil, put("a", "a"), put("b", "b"), put("c", "c"), synced, del("b"), del("c"),
+				put("c", "c:2"), resetting, put("c", "c:3"), synced)),
 			cp.In(late.Watch, nil, nil),
 		}
 		var wg sync.WaitGroup
@@ -302,7 +315,8 @@ func TestFollowInputs(t *testing.T) {
 			t.Errorf("without inputs, sync fails: %v", err)
 		}
 		fe := (*cp.FieldError)(nil)
-		if err := cp.Follow(t.Context(), nil, cp.Input{}, cp.In[word](nil, nil, nil)); !errors.As(err, &fe) || strings.Count(err.Error(), "inputs[") != 2 {
+		err := cp.Follow(t.Context(), nil, cp.Input{}, cp.In[word](nil, nil, nil))
+		if !errors.As(err, &fe) || strings.Count(err.Error(), "inputs[") != 2 {
 			t.Errorf("empty inputs: %v", err)
 		}
 
@@ -332,8 +346,10 @@ func TestFollowInputs(t *testing.T) {
 }
 
 func TestMapLeavesOut(t *testing.T) {
-	w := cp.Map(scriptedWatch(nil, put("a", "1"), put("b", "no"), synced, put("a", "no"), put("b", "no"), del("b"), put("b", "2"), del("a"),
-		resetting, put("a", "3"), put("b", "no"), cp.Event[word]{Op: cp.Synced, Revision: 7}, del("b"), cp.Event[word]{Op: cp.Progress, Revision: 8}, cp.Event[word]{Op: 99}),
+	w := cp.Map(scriptedWatch(nil, put("a", "1"), put("b", "no"), synced, put("a", "no"), put("b", "no"), del("b"),
+		put("b", "2"), del("a"),
+		resetting, put("a", "3"), put("b", "no"), cp.Event[word]{Op: cp.Synced, Revision: 7}, del("b"),
+		cp.Event[word]{Op: cp.Progress, Revision: 8}, cp.Event[word]{Op: 99}),
 		func(w word) (int, bool) { return len(w), w != "no" })
 	want := "Put a 1 0, Synced  0 0, Delete a 0 0, Put b 1 0, Reset  0 0, Put a 1 0, Synced  0 7, Progress  0 8, unknown Op  0 0"
 	if got := transcript(t, w); got != want {
@@ -455,12 +471,14 @@ func TestJoinHoldsBack(t *testing.T) {
 
 func TestCollect(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		got, err := cp.Collect(t.Context(), scriptedWatch(nil, put("a", "1"), resetting, put("b", "2"), put("c", "3"), del("c"), synced, put("d", "4")))
+		got, err := cp.Collect(t.Context(),
+			scriptedWatch(nil, put("a", "1"), resetting, put("b", "2"), put("c", "3"), del("c"), synced, put("d", "4")))
 		if err != nil || len(got) != 1 || got["b"] != "2" {
 			t.Errorf("%v, %v", got, err)
 		}
 		boom := errors.New("boom")
-		if got, err := cp.Collect(t.Context(), scriptedWatch(boom, put("a", "1"))); !errors.Is(err, boom) || got != nil {
+		if got, err := cp.Collect(t.Context(), scriptedWatch(boom, put("a", "1"))); !errors.Is(err, boom) ||
+			got != nil {
 			t.Errorf("%v, %v", got, err)
 		}
 		ended := func(context.Context) iter.Seq2[cp.Event[word], error] {

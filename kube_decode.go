@@ -11,9 +11,11 @@ import (
 
 const discoveryV1 = "discovery.k8s.io/v1"
 
-// decodeObject decodes a manifest in three stages: JSON structure, conversion of values, and validation. It omits faults
-// that merely follow from a fault of an earlier stage.
-func decodeObject[V Keyed](data []byte, k kubeObject[V], apiVersion, kind string, rules func(*V, *manifest.Faults, sourcePaths)) (V, error) {
+// decodeObject decodes a manifest in three stages: JSON structure, conversion of values, and validation. It omits
+// faults that merely follow from a fault of an earlier stage.
+func decodeObject[V Keyed](
+	data []byte, k kubeObject[V], apiVersion, kind string, rules func(*V, *manifest.Faults, sourcePaths),
+) (V, error) {
 	shape := append(manifest.Decode(data, k), k.Check(apiVersion, kind)...)
 	var values, found manifest.Faults
 	v := k.toValue(&values)
@@ -31,7 +33,9 @@ func joinStages(shape, values, found manifest.Faults, object string) error {
 	}
 	reported := slices.Clip(all)
 	for _, f := range found {
-		if !coversPath(shape, f.Path) && !slices.ContainsFunc(reported, func(t manifest.Fault) bool { return t.Path == f.Path }) {
+		if !coversPath(shape, f.Path) && !slices.ContainsFunc(reported, func(t manifest.Fault) bool {
+			return t.Path == f.Path
+		}) {
 			all = append(all, f)
 		}
 	}

@@ -26,55 +26,107 @@ func ips(ss ...string) (as []netip.Addr) {
 func TestManifests(t *testing.T) {
 	for file, want := range map[string]any{
 		"service-loadbalancer": &cp.Service{
-			Namespace: "shop", Name: "web", Labels: cp.Labels{"app.kubernetes.io/name": "web"},
+			Namespace: "shop",
+			Name:      "web",
+			Labels:    cp.Labels{"app.kubernetes.io/name": "web"},
 			Annotations: map[string]string{
 				"kubectl.kubernetes.io/last-applied-configuration": `{"apiVersion":"v1","kind":"Service","metadata":{"annotations":{},"name":"web","namespace":"shop"},"spec":{"ports":[{"port":80}]}}` + "\n",
 				"service.kubernetes.io/topology-mode":              "Auto",
 			},
-			Type: cp.TypeLoadBalancer, Selector: cp.Labels{"app": "web", "tier": "front"},
-			Families: []cp.Family{cp.IPv4, cp.IPv6}, FamilyPolicy: cp.PreferDualStack,
-			VIPs: ips("10.96.14.7", "fd00:10:96::1f3a"), ExternalIPs: ips("203.0.113.7"), LoadBalancerIPs: ips("198.51.100.4"),
-			SourceRanges: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32")},
+			Type:            cp.TypeLoadBalancer,
+			Selector:        cp.Labels{"app": "web", "tier": "front"},
+			Families:        []cp.Family{cp.IPv4, cp.IPv6},
+			FamilyPolicy:    cp.PreferDualStack,
+			VIPs:            ips("10.96.14.7", "fd00:10:96::1f3a"),
+			ExternalIPs:     ips("203.0.113.7"),
+			LoadBalancerIPs: ips("198.51.100.4"),
+			SourceRanges: []netip.Prefix{
+				netip.MustParsePrefix("192.0.2.0/24"),
+				netip.MustParsePrefix("2001:db8::/32"),
+			},
 			Ports: []cp.ServicePort{
 				{Name: "http", Protocol: cp.TCP, Port: 80, TargetName: "http", NodePort: 30080, AppProtocol: "kubernetes.io/h2c"},
 				{Name: "dns", Protocol: cp.UDP, Port: 53, TargetPort: 5353, NodePort: 30053},
 			},
-			Affinity: 600 * time.Second, InternalPolicy: cp.PolicyCluster, ExternalPolicy: cp.PolicyLocal,
-			Distribution: cp.PreferSameZone, HealthCheckNodePort: 31999, LoadBalancerClass: "example.com/internal",
+			Affinity:                600 * time.Second,
+			InternalPolicy:          cp.PolicyCluster,
+			ExternalPolicy:          cp.PolicyLocal,
+			Distribution:            cp.PreferSameZone,
+			HealthCheckNodePort:     31999,
+			LoadBalancerClass:       "example.com/internal",
 			RequestedLoadBalancerIP: "198.51.100.4",
 		},
 		"service-minimal": &cp.Service{
-			Namespace: "default", Name: "api", Type: cp.TypeClusterIP, Selector: cp.Labels{"app": "api"}, InternalPolicy: cp.PolicyCluster, FamilyPolicy: cp.SingleStack,
-			Ports: []cp.ServicePort{{Protocol: cp.TCP, Port: 8080, TargetPort: 8080}},
+			Namespace:      "default",
+			Name:           "api",
+			Type:           cp.TypeClusterIP,
+			Selector:       cp.Labels{"app": "api"},
+			InternalPolicy: cp.PolicyCluster,
+			FamilyPolicy:   cp.SingleStack,
+			Ports:          []cp.ServicePort{{Protocol: cp.TCP, Port: 8080, TargetPort: 8080}},
 		},
 		"service-headless": &cp.Service{
-			Namespace: "shop", Name: "db", Type: cp.TypeClusterIP, Headless: true, Selector: cp.Labels{"app": "db"}, InternalPolicy: cp.PolicyCluster,
-			Families: []cp.Family{cp.IPv6}, FamilyPolicy: cp.SingleStack, PublishNotReady: true, Distribution: cp.PreferSameNode,
-			Ports: []cp.ServicePort{{Name: "pg", Protocol: cp.TCP, Port: 5432, TargetName: "pg"}},
+			Namespace:       "shop",
+			Name:            "db",
+			Type:            cp.TypeClusterIP,
+			Headless:        true,
+			Selector:        cp.Labels{"app": "db"},
+			InternalPolicy:  cp.PolicyCluster,
+			Families:        []cp.Family{cp.IPv6},
+			FamilyPolicy:    cp.SingleStack,
+			PublishNotReady: true,
+			Distribution:    cp.PreferSameNode,
+			Ports:           []cp.ServicePort{{Name: "pg", Protocol: cp.TCP, Port: 5432, TargetName: "pg"}},
 		},
 		"service-externalname": &cp.Service{Namespace: "shop", Name: "mail", Type: cp.TypeExternalName, ExternalName: "mail.example.com."},
 		"endpointslice": &cp.EndpointSlice{
-			Namespace: "shop", Name: "web-x7k2p", Service: "web", ManagedBy: "endpointslice-controller.k8s.io", Labels: cp.Labels{"app.kubernetes.io/name": "web"},
-			Ports: []cp.EndpointPort{{Name: "http", Protocol: cp.TCP, Port: 8080, AppProtocol: "kubernetes.io/h2c"}, {Name: "any", Protocol: cp.UDP}},
+			Namespace: "shop",
+			Name:      "web-x7k2p",
+			Service:   "web",
+			ManagedBy: "endpointslice-controller.k8s.io",
+			Labels:    cp.Labels{"app.kubernetes.io/name": "web"},
+			Ports: []cp.EndpointPort{
+				{Name: "http", Protocol: cp.TCP, Port: 8080, AppProtocol: "kubernetes.io/h2c"},
+				{Name: "any", Protocol: cp.UDP},
+			},
 			Endpoints: []cp.Endpoint{
 				{
-					Addr: netip.MustParseAddr("10.244.1.5"), Node: "node-1", Zone: "eu-1a", Pod: "web-6d4cf56db6-abcde", Ready: true, Serving: true,
-					ForNodes: []string{"node-1"}, ForZones: []string{"eu-1a"},
+					Addr:     netip.MustParseAddr("10.244.1.5"),
+					Node:     "node-1",
+					Zone:     "eu-1a",
+					Pod:      "web-6d4cf56db6-abcde",
+					Ready:    true,
+					Serving:  true,
+					ForNodes: []string{"node-1"},
+					ForZones: []string{"eu-1a"},
 				},
 				{Addr: netip.MustParseAddr("10.244.2.9"), Hostname: "web-2", Node: "node-2", Ready: true, Serving: true, Weight: 5},
 				{Addr: netip.MustParseAddr("10.244.3.3"), Node: "node-3", Serving: true, Terminating: true},
 			},
 		},
 		"pod": &cp.Pod{
-			Namespace: "shop", Name: "web-6d4cf56db6-abcde", Labels: cp.Labels{"app": "web", "pod-template-hash": "6d4cf56db6", "tier": "front"},
-			Node: "node-1", Addrs: ips("10.244.1.5", "fd00:10:244:1::5"), Hostname: "web-0", Subdomain: "web", Ready: true, Terminating: true,
-			Ports: []cp.PodPort{{"http", cp.TCP, 8080}, {"dns", cp.UDP, 5353}, {"metrics", cp.TCP, 9100}, {"mesh", cp.TCP, 15001}},
+			Namespace:   "shop",
+			Name:        "web-6d4cf56db6-abcde",
+			Labels:      cp.Labels{"app": "web", "pod-template-hash": "6d4cf56db6", "tier": "front"},
+			Node:        "node-1",
+			Addrs:       ips("10.244.1.5", "fd00:10:244:1::5"),
+			Hostname:    "web-0",
+			Subdomain:   "web",
+			Ready:       true,
+			Terminating: true,
+			Ports: []cp.PodPort{
+				{"http", cp.TCP, 8080}, {"dns", cp.UDP, 5353}, {"metrics", cp.TCP, 9100}, {"mesh", cp.TCP, 15001},
+			},
 		},
 		"node": &cp.Node{
 			Name: "node-1", Addrs: ips("192.168.1.11", "fd00::11", "203.0.113.11"),
 			Labels: cp.Labels{
-				"kubernetes.io/arch": "amd64", "kubernetes.io/hostname": "node-1", "kubernetes.io/os": "linux",
-				"node-role.kubernetes.io/control-plane": "", "topology.kubernetes.io/region": "eu-1", "topology.kubernetes.io/zone": "eu-1a",
+				"kubernetes.io/arch":                    "amd64",
+				"kubernetes.io/hostname":                "node-1",
+				"kubernetes.io/os":                      "linux",
+				"node-role.kubernetes.io/control-plane": "",
+				"topology.kubernetes.io/region":         "eu-1",
+				"topology.kubernetes.io/zone":           "eu-1a",
 			},
 		},
 		"namespace": &cp.Namespace{Name: "shop", Labels: cp.Labels{"team": "shop", cp.LabelNamespaceName: "shop"}},
@@ -148,7 +200,8 @@ func TestManifestsRefused(t *testing.T) {
 		{"kind", new(cp.Pod), `{"apiVersion":"v1","kind":"Service","metadata":{"name":"a"},"spec":{"containers":[]}}`, "kind"},
 		{"version", new(cp.EndpointSlice), `{"apiVersion":"discovery.k8s.io/v1beta1","kind":"EndpointSlice","metadata":{"name":"a"},"addressType":"IPv4","endpoints":[],"ports":null}`, "apiVersion"},
 		{
-			"names", new(cp.Service), `{"metadata":{"name":"Web","namespace":"a.b","labels":{"-":"x","a":"y z"},"annotations":{"a b":""}},"spec":{"ports":[{"port":80}],"selector":{"a":"b/c"}}}`,
+			"names", new(cp.Service),
+			`{"metadata":{"name":"Web","namespace":"a.b","labels":{"-":"x","a":"y z"},"annotations":{"a b":""}},"spec":{"ports":[{"port":80}],"selector":{"a":"b/c"}}}`,
 			"metadata.annotations metadata.labels metadata.name metadata.namespace spec.selector",
 		},
 		{
@@ -163,7 +216,8 @@ func TestManifestsRefused(t *testing.T) {
 				"spec.ports[2].name spec.ports[2].nodePort spec.ports[2].protocol spec.ports[3].Port spec.ports[3].name spec.ports[3].targetPort spec.ports[4].appProtocol spec.ports[5]",
 		},
 		{
-			"node ports", new(cp.Service), `{"metadata":{"name":"a"},"spec":{"type":"NodePort","ports":[{"name":"a","port":80,"nodePort":30000},{"name":"b","port":81,"nodePort":30000},{"name":"c","port":81,"nodePort":30000,"protocol":"UDP"}]}}`,
+			"node ports", new(cp.Service),
+			`{"metadata":{"name":"a"},"spec":{"type":"NodePort","ports":[{"name":"a","port":80,"nodePort":30000},{"name":"b","port":81,"nodePort":30000},{"name":"c","port":81,"nodePort":30000,"protocol":"UDP"}]}}`,
 			"spec.ports[1].nodePort",
 		},
 		{
@@ -178,25 +232,30 @@ func TestManifestsRefused(t *testing.T) {
 		{"only clusterIPs", new(cp.Service), `{"metadata":{"name":"a"},"spec":{"clusterIPs":["10.0.0.1"],"ports":[{"port":80}]}}`, "spec.clusterIPs"},
 		{"headless", new(cp.Service), `{"metadata":{"name":"a"},"spec":{"type":"LoadBalancer","clusterIP":"None","clusterIPs":["None","10.0.0.1"]}}`, "spec.clusterIPs spec.clusterIPs[0]"},
 		{
-			"external name", new(cp.Service), `{"metadata":{"name":"a"},"spec":{"type":"ExternalName","clusterIP":"None","ipFamilies":["IPv4"],"ipFamilyPolicy":"SingleStack"}}`,
+			"external name", new(cp.Service),
+			`{"metadata":{"name":"a"},"spec":{"type":"ExternalName","clusterIP":"None","ipFamilies":["IPv4"],"ipFamilyPolicy":"SingleStack"}}`,
 			"spec.clusterIPs spec.externalName spec.ipFamilies spec.ipFamilyPolicy",
 		},
 		{"bad external name", new(cp.Service), `{"metadata":{"name":"a"},"spec":{"type":"ExternalName","externalName":"a_b"}}`, "spec.externalName"},
 		{
-			"outside only", new(cp.Service), `{"metadata":{"name":"a"},"spec":{"externalTrafficPolicy":"Local","healthCheckNodePort":30000,"loadBalancerClass":"x","ports":[{"port":80}]}}`,
+			"outside only", new(cp.Service),
+			`{"metadata":{"name":"a"},"spec":{"externalTrafficPolicy":"Local","healthCheckNodePort":30000,"loadBalancerClass":"x","ports":[{"port":80}]}}`,
 			"spec.externalTrafficPolicy spec.healthCheckNodePort spec.loadBalancerClass",
 		},
 		{
-			"external IPs", new(cp.Service), `{"metadata":{"name":"a"},"spec":{"externalIPs":["127.0.0.1","169.254.169.254","fe80::1","::1","::","ff02::1","203.0.113.7"],"ports":[{"port":80}]}}`,
+			"external IPs", new(cp.Service),
+			`{"metadata":{"name":"a"},"spec":{"externalIPs":["127.0.0.1","169.254.169.254","fe80::1","::1","::","ff02::1","203.0.113.7"],"ports":[{"port":80}]}}`,
 			"spec.externalIPs[0] spec.externalIPs[1] spec.externalIPs[2] spec.externalIPs[3] spec.externalIPs[4] spec.externalIPs[5]",
 		},
 		{
-			"a load balancer's field", new(cp.Service), `{"metadata":{"name":"a"},"spec":{"type":"NodePort","allocateLoadBalancerNodePorts":false,"ports":[{"port":80}]}}`,
+			"a load balancer's field", new(cp.Service),
+			`{"metadata":{"name":"a"},"spec":{"type":"NodePort","allocateLoadBalancerNodePorts":false,"ports":[{"port":80}]}}`,
 			"spec.allocateLoadBalancerNodePorts",
 		},
 		{"pending pod", new(cp.Pod), `{"metadata":{"name":"a"},"spec":{"later":1}}`, "spec.later"},
 		{
-			"empty strings", new(cp.Service), `{"metadata":{"name":"a"},"spec":{"trafficDistribution":"","ipFamilyPolicy":"","internalTrafficPolicy":"","loadBalancerClass":"","ports":[{"port":80,"appProtocol":""}]}}`,
+			"empty strings", new(cp.Service),
+			`{"metadata":{"name":"a"},"spec":{"trafficDistribution":"","ipFamilyPolicy":"","internalTrafficPolicy":"","loadBalancerClass":"","ports":[{"port":80,"appProtocol":""}]}}`,
 			"spec.internalTrafficPolicy spec.ipFamilyPolicy spec.loadBalancerClass spec.ports[0].appProtocol spec.trafficDistribution",
 		},
 		{"empty appProtocol", new(cp.EndpointSlice), `{"metadata":{"name":"a"},"addressType":"IPv4","ports":[{"appProtocol":""}]}`, "ports[0].appProtocol"},
@@ -243,7 +302,9 @@ func TestManifestsRefused(t *testing.T) {
 }
 
 func TestFieldErrorText(t *testing.T) {
-	err := json.Unmarshal([]byte(`{"metadata":{"name":"web","namespace":"shop"},"spec":{"ports":[{"port":0}],"type":"x"}}`), new(cp.Service))
+	err := json.Unmarshal([]byte(
+		`{"metadata":{"name":"web","namespace":"shop"},"spec":{"ports":[{"port":0}],"type":"x"}}`,
+	), new(cp.Service))
 	want := "Service shop/web: spec.ports[0].port: 0 must be between 1 and 65535\n" +
 		`Service shop/web: spec.type: is "x", must be ClusterIP, NodePort, LoadBalancer, ExternalName`
 	if err == nil || err.Error() != want {

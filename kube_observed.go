@@ -9,8 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// A node or a running pod is observed state: rejecting its manifest would not remove it, only leave it without endpoints,
-// names and policies. So it is decoded as far as possible.
+// A node or a running pod is observed state: rejecting its manifest would not remove it, only leave it without
+// endpoints, names and policies. So it is decoded as far as possible.
 
 // identityPaths are the fields without which it is unknown what object a manifest describes.
 var identityPaths = []string{"", "apiVersion", "kind", "metadata", "metadata.name", "metadata.namespace"}

@@ -28,7 +28,9 @@ func TestRunningPodIsDecodedDespiteFaults(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if paths := takeUnreadPaths(&got.Unread); paths != "metadata.labels spec.containers[0].ports[0].protocol spec.hostname spec.later status.podIPs status.podIPs[0].ip" {
+	paths := takeUnreadPaths(&got.Unread)
+	if paths !=
+		"metadata.labels spec.containers[0].ports[0].protocol spec.hostname spec.later status.podIPs status.podIPs[0].ip" {
 		t.Errorf("unread: %s", paths)
 	}
 	want := cp.Pod{Namespace: "default", Name: "a", Labels: cp.Labels{"app": "web"}, Node: "n", Ready: true,
@@ -42,10 +44,15 @@ func TestNodeIsDecodedDespiteFaults(t *testing.T) {
 	var got cp.Node
 	err := json.Unmarshal([]byte(`{"metadata":{"name":"n","labels":{"a":"b","c":1}},
 		"status":{"later":{},"addresses":[{"type":"InternalIP","address":"fe80::1%eth0"},{"type":"InternalIP","address":"10.0.0.1"}]}}`), &got)
-	if paths := takeUnreadPaths(&got.Unread); err != nil || paths != "metadata.labels.c status.addresses[0].address status.later" {
+	paths := takeUnreadPaths(&got.Unread)
+	if err != nil || paths != "metadata.labels.c status.addresses[0].address status.later" {
 		t.Errorf("unread: %s, %v", paths, err)
 	}
-	if want := (cp.Node{Name: "n", Labels: cp.Labels{"a": "b"}, Addrs: ips("10.0.0.1")}); !reflect.DeepEqual(got, want) {
+	if want := (cp.Node{
+		Name:   "n",
+		Labels: cp.Labels{"a": "b"},
+		Addrs:  ips("10.0.0.1"),
+	}); !reflect.DeepEqual(got, want) {
 		t.Errorf("got  %+v\nwant %+v", got, want)
 	}
 }

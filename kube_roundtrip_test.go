@@ -27,7 +27,9 @@ var (
 	portGen   = rapid.Uint16Range(1, 65535)
 	protoGen  = rapid.SampledFrom([]cp.Protocol{cp.TCP, cp.UDP, cp.SCTP})
 	v4Gen     = rapid.Custom(func(t *rapid.T) netip.Addr {
-		return netip.AddrFrom4([4]byte{10, rapid.Byte().Draw(t, "b"), rapid.Byte().Draw(t, "c"), rapid.Byte().Draw(t, "d")})
+		return netip.AddrFrom4([4]byte{
+			10, rapid.Byte().Draw(t, "b"), rapid.Byte().Draw(t, "c"), rapid.Byte().Draw(t, "d"),
+		})
 	})
 	v6Gen = rapid.Custom(func(t *rapid.T) netip.Addr {
 		a := [16]byte{0: 0xfd}
@@ -62,15 +64,21 @@ var serviceGen = rapid.Custom(func(t *rapid.T) cp.Service {
 	s := cp.Service{
 		Namespace: nameGen.Draw(t, "namespace"), Name: nameGen.Draw(t, "name"), Labels: labelsGen.Draw(t, "labels"),
 		Annotations: drawOptional(t, rapid.Just(map[string]string{"A/b": "any \" text"}), "annotations"),
-		Type:        rapid.SampledFrom([]cp.ServiceType{cp.TypeClusterIP, cp.TypeNodePort, cp.TypeLoadBalancer, cp.TypeExternalName}).Draw(t, "type"),
-		Selector:    labelsGen.Draw(t, "selector"), PublishNotReady: rapid.Bool().Draw(t, "publish"),
-		Affinity:     time.Duration(drawOptional(t, rapid.IntRange(1, 86400), "affinity")) * time.Second,
-		Distribution: rapid.SampledFrom([]cp.Distribution{"", cp.PreferSameNode, cp.PreferSameZone}).Draw(t, "distribution"),
+		Type: rapid.SampledFrom([]cp.ServiceType{
+			cp.TypeClusterIP, cp.TypeNodePort, cp.TypeLoadBalancer, cp.TypeExternalName,
+		}).Draw(t, "type"),
+		Selector: labelsGen.Draw(t, "selector"), PublishNotReady: rapid.Bool().Draw(t, "publish"),
+		Affinity: time.Duration(drawOptional(t, rapid.IntRange(1, 86400), "affinity")) * time.Second,
+		Distribution: rapid.SampledFrom([]cp.Distribution{
+			"", cp.PreferSameNode, cp.PreferSameZone,
+		}).Draw(t, "distribution"),
 	}
 	names := rapid.SliceOfNDistinct(nameGen, 1, 4, rapid.ID).Draw(t, "ports")
 	for i, name := range names {
 		p := cp.ServicePort{
-			Name: name, Protocol: protoGen.Draw(t, "protocol"), Port: uint16(1000*i) + 1 + rapid.Uint16Range(0, 900).Draw(t, "port"),
+			Name:        name,
+			Protocol:    protoGen.Draw(t, "protocol"),
+			Port:        uint16(1000*i) + 1 + rapid.Uint16Range(0, 900).Draw(t, "port"),
 			AppProtocol: drawOptional(t, keyGen, "app"),
 		}
 		if rapid.Bool().Draw(t, "named") {
@@ -116,7 +124,8 @@ var serviceGen = rapid.Custom(func(t *rapid.T) cp.Service {
 	if s.Type == cp.TypeLoadBalancer {
 		s.LoadBalancerIPs = drawSlice(t, addrGen, 2, "lb")
 		s.LoadBalancerClass = drawOptional(t, keyGen, "class")
-		s.RequestedLoadBalancerIP, s.NoNodePorts = drawOptional(t, rapid.Just("192.0.2.1"), "requested"), rapid.Bool().Draw(t, "no node ports")
+		s.RequestedLoadBalancerIP = drawOptional(t, rapid.Just("192.0.2.1"), "requested")
+		s.NoNodePorts = rapid.Bool().Draw(t, "no node ports")
 		for _, a := range drawSlice(t, addrGen, 2, "ranges") {
 			p, err := a.Prefix(rapid.IntRange(0, a.BitLen()).Draw(t, "bits"))
 			if err != nil {
@@ -133,12 +142,21 @@ var serviceGen = rapid.Custom(func(t *rapid.T) cp.Service {
 
 var sliceGen = rapid.Custom(func(t *rapid.T) cp.EndpointSlice {
 	s := cp.EndpointSlice{
-		Namespace: nameGen.Draw(t, "namespace"), Name: domainGen.Draw(t, "name"), Service: nameGen.Draw(t, "service"),
-		ManagedBy: drawOptional(t, valueGen, "manager"), Labels: labelsGen.Draw(t, "labels"), IPv6: rapid.Bool().Draw(t, "ipv6"),
+		Namespace: nameGen.Draw(t, "namespace"),
+		Name:      domainGen.Draw(t, "name"),
+		Service:   nameGen.Draw(t, "service"),
+		ManagedBy: drawOptional(t, valueGen, "manager"),
+		Labels:    labelsGen.Draw(t, "labels"),
+		IPv6:      rapid.Bool().Draw(t, "ipv6"),
 	}
 	for _, name := range drawSlice(t, nameGen, 3, "ports") {
 		if !slices.ContainsFunc(s.Ports, func(p cp.EndpointPort) bool { return p.Name == name }) {
-			s.Ports = append(s.Ports, cp.EndpointPort{Name: name, Protocol: protoGen.Draw(t, "protocol"), Port: drawOptional(t, portGen, "port"), AppProtocol: drawOptional(t, keyGen, "app")})
+			s.Ports = append(s.Ports, cp.EndpointPort{
+				Name:        name,
+				Protocol:    protoGen.Draw(t, "protocol"),
+				Port:        drawOptional(t, portGen, "port"),
+				AppProtocol: drawOptional(t, keyGen, "app"),
+			})
 		}
 	}
 	family := v4Gen
@@ -147,10 +165,17 @@ var sliceGen = rapid.Custom(func(t *rapid.T) cp.EndpointSlice {
 	}
 	for _, a := range rapid.SliceOfNDistinct(family, 0, 4, rapid.ID).Draw(t, "addresses") {
 		s.Endpoints = append(s.Endpoints, cp.Endpoint{
-			Addr: a, Hostname: drawOptional(t, nameGen, "hostname"), Node: drawOptional(t, domainGen, "node"), Zone: drawOptional(t, valueGen, "zone"), Pod: drawOptional(t, domainGen, "pod"),
-			Ready: rapid.Bool().Draw(t, "ready"), Serving: rapid.Bool().Draw(t, "serving"), Terminating: rapid.Bool().Draw(t, "terminating"),
-			Weight:   drawOptional(t, rapid.Uint8Range(1, 100), "weight"),
-			ForNodes: drawOptional(t, rapid.Just([]string{"n1", "n2"}), "nodes"), ForZones: drawOptional(t, rapid.Just([]string{"z1"}), "zones"),
+			Addr:        a,
+			Hostname:    drawOptional(t, nameGen, "hostname"),
+			Node:        drawOptional(t, domainGen, "node"),
+			Zone:        drawOptional(t, valueGen, "zone"),
+			Pod:         drawOptional(t, domainGen, "pod"),
+			Ready:       rapid.Bool().Draw(t, "ready"),
+			Serving:     rapid.Bool().Draw(t, "serving"),
+			Terminating: rapid.Bool().Draw(t, "terminating"),
+			Weight:      drawOptional(t, rapid.Uint8Range(1, 100), "weight"),
+			ForNodes:    drawOptional(t, rapid.Just([]string{"n1", "n2"}), "nodes"),
+			ForZones:    drawOptional(t, rapid.Just([]string{"z1"}), "zones"),
 		})
 	}
 	return s
@@ -158,19 +183,35 @@ var sliceGen = rapid.Custom(func(t *rapid.T) cp.EndpointSlice {
 
 var podGen = rapid.Custom(func(t *rapid.T) cp.Pod {
 	p := cp.Pod{
-		Namespace: nameGen.Draw(t, "namespace"), Name: domainGen.Draw(t, "name"), Labels: labelsGen.Draw(t, "labels"), Node: drawOptional(t, domainGen, "node"),
-		Addrs:    drawOptional(t, rapid.SampledFrom([][]netip.Addr{ips("10.0.0.1"), ips("fd00::1"), ips("10.0.0.1", "fd00::1")}), "addrs"),
-		Hostname: drawOptional(t, nameGen, "hostname"), Subdomain: drawOptional(t, nameGen, "subdomain"), HostNetwork: rapid.Bool().Draw(t, "host"),
-		Ready: rapid.Bool().Draw(t, "ready"), Terminating: rapid.Bool().Draw(t, "terminating"), Finished: rapid.Bool().Draw(t, "finished"),
+		Namespace: nameGen.Draw(t, "namespace"),
+		Name:      domainGen.Draw(t, "name"),
+		Labels:    labelsGen.Draw(t, "labels"),
+		Node:      drawOptional(t, domainGen, "node"),
+		Addrs: drawOptional(t,
+			rapid.SampledFrom([][]netip.Addr{ips("10.0.0.1"), ips("fd00::1"), ips("10.0.0.1", "fd00::1")}), "addrs"),
+		Hostname:    drawOptional(t, nameGen, "hostname"),
+		Subdomain:   drawOptional(t, nameGen, "subdomain"),
+		HostNetwork: rapid.Bool().Draw(t, "host"),
+		Ready:       rapid.Bool().Draw(t, "ready"),
+		Terminating: rapid.Bool().Draw(t, "terminating"),
+		Finished:    rapid.Bool().Draw(t, "finished"),
 	}
 	for i := range rapid.IntRange(0, 3).Draw(t, "ports") {
-		p.Ports = append(p.Ports, cp.PodPort{Name: fmt.Sprint("p", i), Protocol: protoGen.Draw(t, "protocol"), Port: portGen.Draw(t, "port")})
+		p.Ports = append(p.Ports, cp.PodPort{
+			Name:     fmt.Sprint("p", i),
+			Protocol: protoGen.Draw(t, "protocol"),
+			Port:     portGen.Draw(t, "port"),
+		})
 	}
 	return p
 })
 
 var nodeGen = rapid.Custom(func(t *rapid.T) cp.Node {
-	return cp.Node{Name: domainGen.Draw(t, "name"), Labels: labelsGen.Draw(t, "labels"), Addrs: drawSlice(t, addrGen, 3, "addrs")}
+	return cp.Node{
+		Name:   domainGen.Draw(t, "name"),
+		Labels: labelsGen.Draw(t, "labels"),
+		Addrs:  drawSlice(t, addrGen, 3, "addrs"),
+	}
 })
 
 var namespaceGen = rapid.Custom(func(t *rapid.T) cp.Namespace {
@@ -213,7 +254,12 @@ func TestRoundTrip(t *testing.T) {
 
 // Omitted fields get their defaults on decoding, and further round trips change nothing.
 func TestDefaults(t *testing.T) {
-	s := cp.Service{Namespace: "a", Name: "b", Ports: []cp.ServicePort{{Port: 80, NodePort: 30000}}, Affinity: time.Hour}
+	s := cp.Service{
+		Namespace: "a",
+		Name:      "b",
+		Ports:     []cp.ServicePort{{Port: 80, NodePort: 30000}},
+		Affinity:  time.Hour,
+	}
 	var once, twice cp.Service
 	for _, step := range []struct{ from, to *cp.Service }{{&s, &once}, {&once, &twice}} {
 		data, err := json.Marshal(step.from)
@@ -251,7 +297,9 @@ func TestDefaults(t *testing.T) {
 // The API server drops sessionAffinityConfig if affinity is off.
 func TestNoAffinityIsConfigured(t *testing.T) {
 	s := cp.Service{Affinity: time.Hour}
-	err := json.Unmarshal([]byte(`{"metadata":{"name":"a"},"spec":{"ports":[{"port":80}],"sessionAffinity":"None","sessionAffinityConfig":{"clientIP":{"timeoutSeconds":0}}}}`), &s)
+	err := json.Unmarshal(
+		[]byte(`{"metadata":{"name":"a"},"spec":{"ports":[{"port":80}],"sessionAffinity":"None","sessionAffinityConfig":{"clientIP":{"timeoutSeconds":0}}}}`), &s,
+	)
 	if err != nil || s.Affinity != 0 {
 		t.Errorf("%v, %v", s.Affinity, err)
 	}
@@ -276,7 +324,8 @@ func TestFamiliesByDefault(t *testing.T) {
 		`"clusterIP":"None","ipFamilies":["IPv6","IPv4"],` + selector:                              "[IPv6 IPv4] RequireDualStack",
 	} {
 		var s cp.Service
-		if err := json.Unmarshal([]byte(`{"metadata":{"name":"a"},"spec":{`+spec+`}}`), &s); err != nil || fmt.Sprintf("%v %s", s.Families, s.FamilyPolicy) != want {
+		err := json.Unmarshal([]byte(`{"metadata":{"name":"a"},"spec":{`+spec+`}}`), &s)
+		if err != nil || fmt.Sprintf("%v %s", s.Families, s.FamilyPolicy) != want {
 			t.Errorf("%s: %v %s, %v; want %s", spec, s.Families, s.FamilyPolicy, err, want)
 		}
 	}
@@ -285,7 +334,9 @@ func TestFamiliesByDefault(t *testing.T) {
 // An older kubelet sets only podIP, so podIPs is out of date if the two disagree.
 func TestPodIPOverridesPodIPs(t *testing.T) {
 	var p cp.Pod
-	err := json.Unmarshal([]byte(`{"metadata":{"name":"a"},"spec":{"containers":[]},"status":{"podIP":"10.0.0.1","podIPs":[{"ip":"10.0.0.2"},{"ip":"fd00::2"}]}}`), &p)
+	err := json.Unmarshal(
+		[]byte(`{"metadata":{"name":"a"},"spec":{"containers":[]},"status":{"podIP":"10.0.0.1","podIPs":[{"ip":"10.0.0.2"},{"ip":"fd00::2"}]}}`), &p,
+	)
 	if err != nil || !slices.Equal(p.Addrs, ips("10.0.0.1")) {
 		t.Errorf("%v, %v", p.Addrs, err)
 	}

@@ -5,8 +5,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// The structs below mirror those of v1 and discovery.k8s.io/v1 in Kubernetes 1.37, with all their fields: first the fields
-// that this package uses, then the others as Unread. The other fields of a pod and a node are in package kube.
+// The structs below mirror those of v1 and discovery.k8s.io/v1 in Kubernetes 1.37, with all their fields: first the
+// fields that this package uses, then the others as Unread. The other fields of a pod and a node are in package kube.
 
 type unread = manifest.Unread
 

@@ -11,8 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// The structs that manifests are decoded into have exactly the fields of Kubernetes 1.37. Otherwise a real manifest would be
-// rejected, or a typo accepted. testdata/kubernetes/gen.go generated the list.
+// The structs that manifests are decoded into have exactly the fields of Kubernetes 1.37. Otherwise a real manifest
+// would be rejected, or a typo accepted. testdata/kubernetes/gen.go generated the list.
 func TestFieldsMatchKubernetes(t *testing.T) {
 	data, err := os.ReadFile("testdata/kubernetes/fields.json")
 	if err != nil {
@@ -23,16 +23,37 @@ func TestFieldsMatchKubernetes(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, v := range map[string]any{
-		"ObjectMeta": manifest.Meta{},
-		"Service":    kubeService{}, "ServiceSpec": kubeServiceSpec{}, "ServicePort": kubeServicePort{}, "ServiceStatus": kubeServiceStatus{},
-		"SessionAffinityConfig": kubeAffinity{}, "ClientIPConfig": kubeClientIP{},
-		"LoadBalancerStatus": kubeLoadBalancer{}, "LoadBalancerIngress": kubeIngress{},
-		"EndpointSlice": kubeSlice{}, "Endpoint": kubeEndpoint{}, "EndpointConditions": kubeConditions{}, "EndpointHints": kubeHints{},
-		"EndpointPort": kubeEndpointPort{}, "ForZone": kubeName{}, "ForNode": kubeName{}, "ObjectReference": kubeReference{},
-		"Pod": kubePod{}, "PodSpec": kubePodSpec{}, "Container": kubeContainer{}, "ContainerPort": kubeContainerPort{},
-		"PodStatus": kubePodStatus{}, "PodCondition": kubePodCondition{}, "PodIP": kubePodIP{},
-		"Node": kubeNode{}, "NodeSpec": kubeNode{}.Spec, "NodeStatus": kubeNodeStatus{}, "NodeAddress": kubeNodeAddress{},
-		"Namespace": kubeNamespace{}, "NamespaceSpec": kubeNamespaceSpec{}, "NamespaceStatus": kubeNamespaceStatus{},
+		"ObjectMeta":            manifest.Meta{},
+		"Service":               kubeService{},
+		"ServiceSpec":           kubeServiceSpec{},
+		"ServicePort":           kubeServicePort{},
+		"ServiceStatus":         kubeServiceStatus{},
+		"SessionAffinityConfig": kubeAffinity{},
+		"ClientIPConfig":        kubeClientIP{},
+		"LoadBalancerStatus":    kubeLoadBalancer{},
+		"LoadBalancerIngress":   kubeIngress{},
+		"EndpointSlice":         kubeSlice{},
+		"Endpoint":              kubeEndpoint{},
+		"EndpointConditions":    kubeConditions{},
+		"EndpointHints":         kubeHints{},
+		"EndpointPort":          kubeEndpointPort{},
+		"ForZone":               kubeName{},
+		"ForNode":               kubeName{},
+		"ObjectReference":       kubeReference{},
+		"Pod":                   kubePod{},
+		"PodSpec":               kubePodSpec{},
+		"Container":             kubeContainer{},
+		"ContainerPort":         kubeContainerPort{},
+		"PodStatus":             kubePodStatus{},
+		"PodCondition":          kubePodCondition{},
+		"PodIP":                 kubePodIP{},
+		"Node":                  kubeNode{},
+		"NodeSpec":              kubeNode{}.Spec,
+		"NodeStatus":            kubeNodeStatus{},
+		"NodeAddress":           kubeNodeAddress{},
+		"Namespace":             kubeNamespace{},
+		"NamespaceSpec":         kubeNamespaceSpec{},
+		"NamespaceStatus":       kubeNamespaceStatus{},
 	} {
 		got := jsonNames(reflect.TypeOf(v))
 		slices.Sort(got)

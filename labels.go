@@ -8,8 +8,8 @@ import (
 )
 
 // Labels are key-value pairs that follow Kubernetes' rules for length and characters. A key is a name of at most 63
-// characters ("app"), optionally prefixed by a domain name and a slash ("example.com/app"). A value is empty or follows the
-// rules for a name.
+// characters ("app"), optionally prefixed by a domain name and a slash ("example.com/app"). A value is empty or follows
+// the rules for a name.
 type Labels map[string]string
 
 // Validate returns nil, or an error that joins a [*FieldError] for each invalid key and value.

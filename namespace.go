@@ -20,8 +20,8 @@ func (n Namespace) Key() string { return n.Name }
 // LabelNamespaceName is the label that holds a namespace's name.
 const LabelNamespaceName = "kubernetes.io/metadata.name"
 
-// UnmarshalJSON strictly decodes and validates a v1 Namespace, and adds [LabelNamespaceName] as the API server does. The
-// error joins a [*FieldError] for each invalid field.
+// UnmarshalJSON strictly decodes and validates a v1 Namespace, and adds [LabelNamespaceName] as the API server does.
+// The error joins a [*FieldError] for each invalid field.
 func (n *Namespace) UnmarshalJSON(data []byte) error {
 	v, err := decodeObject(data, &kubeNamespace{}, "v1", "Namespace", (*Namespace).validateFields)
 	if err == nil {

@@ -5,8 +5,9 @@ import (
 	"net"
 )
 
-// Network is the interface through which a part listens and dials. A nil Network in a Config means the operating system's.
-// Tests supply an in-memory network, so that they can simulate partitions, loss and latency without real time or privileges.
+// Network is the interface through which a part listens and dials. A nil Network in a Config means the operating
+// system's. Tests supply an in-memory network, so that they can simulate partitions, loss and latency without real time
+// or privileges.
 //
 // The methods are those of [net.ListenConfig] and [net.Dialer], with the same networks ("tcp", "udp") and addresses.
 type Network interface {

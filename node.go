@@ -32,8 +32,9 @@ const (
 // Zone returns the node's topology zone, or "" if it has none.
 func (n Node) Zone() string { return n.Labels[LabelZone] }
 
-// UnmarshalJSON decodes a v1 Node. Unknown or invalid fields are left out and listed in Unread, because the machine exists
-// anyway. If the kind or name is wrong, or there is a namespace, the error joins a [*FieldError] for each invalid field.
+// UnmarshalJSON decodes a v1 Node. Unknown or invalid fields are left out and listed in Unread, because the machine
+// exists anyway. If the kind or name is wrong, or there is a namespace, the error joins a [*FieldError] for each
+// invalid field.
 func (n *Node) UnmarshalJSON(data []byte) error {
 	v, err := decodeObject(data, &kubeNode{}, "v1", "Node", (*Node).validateFields)
 	v.Unread = listUnreadFields(err)

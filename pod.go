@@ -17,11 +17,11 @@ const (
 	SCTP Protocol = "SCTP"
 )
 
-// Pod is the network's view of a pod, as used by service, dns and netpolicy. Resource requests and placement constraints are
-// in scheduler.Pod.
+// Pod is the network's view of a pod, as used by service, dns and netpolicy. Resource requests and placement
+// constraints are in scheduler.Pod.
 //
-// Its JSON form is Kubernetes' v1 Pod. Decoding reads the named ports of containers and sidecars and, from the status, the
-// addresses, the phase and the Ready condition. Encoding writes a single container with all ports.
+// Its JSON form is Kubernetes' v1 Pod. Decoding reads the named ports of containers and sidecars and, from the status,
+// the addresses, the phase and the Ready condition. Encoding writes a single container with all ports.
 type Pod struct {
 	Namespace, Name string
 	Labels          Labels

@@ -10,11 +10,11 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// UnmarshalJSON strictly decodes and validates a v1 Pod. The error joins a [*FieldError] for each invalid field. If two containers
-// use the same port name the first one wins, as in Kubernetes.
+// UnmarshalJSON strictly decodes and validates a v1 Pod. The error joins a [*FieldError] for each invalid field. If two
+// containers use the same port name the first one wins, as in Kubernetes.
 //
-// A pod that has a node or an address runs whether or not its manifest is valid. It is rejected only if its kind, namespace
-// or name is wrong. Other unknown or invalid fields are left out and listed in Unread.
+// A pod that has a node or an address runs whether or not its manifest is valid. It is rejected only if its kind,
+// namespace or name is wrong. Other unknown or invalid fields are left out and listed in Unread.
 func (p *Pod) UnmarshalJSON(data []byte) error {
 	v, err := decodeObject(data, &kubePod{}, "v1", "Pod", (*Pod).validateFields)
 	if err != nil && (v.Node != "" || len(v.Addrs) > 0) {
@@ -32,8 +32,13 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 
 func (k *kubePod) toValue(f *manifest.Faults) Pod {
 	p := Pod{
-		Namespace: namespaceOrDefault(&k.Metadata), Name: k.Metadata.Name, Labels: nilIfEmpty(Labels(k.Metadata.Labels)),
-		Node: k.Spec.NodeName, Hostname: k.Spec.Hostname, Subdomain: k.Spec.Subdomain, HostNetwork: k.Spec.HostNetwork,
+		Namespace:   namespaceOrDefault(&k.Metadata),
+		Name:        k.Metadata.Name,
+		Labels:      nilIfEmpty(Labels(k.Metadata.Labels)),
+		Node:        k.Spec.NodeName,
+		Hostname:    k.Spec.Hostname,
+		Subdomain:   k.Spec.Subdomain,
+		HostNetwork: k.Spec.HostNetwork,
 		Terminating: k.Metadata.DeletionTimestamp != nil,
 		Finished:    k.Status.Finished(),
 		Ready: slices.ContainsFunc(k.Status.Conditions, func(c kubePodCondition) bool {
@@ -75,16 +80,25 @@ func (k *kubePod) toValue(f *manifest.Faults) Pod {
 func (p Pod) MarshalJSON() ([]byte, error) {
 	c := kubeContainer{Container: kube.Container{Name: "pod"}}
 	for _, port := range p.Ports {
-		c.Ports = append(c.Ports, kubeContainerPort{Name: port.Name, Port: int32(port.Port), Protocol: string(port.Protocol.orTCP())})
+		c.Ports = append(c.Ports, kubeContainerPort{
+			Name:     port.Name,
+			Port:     int32(port.Port),
+			Protocol: string(port.Protocol.orTCP()),
+		})
 	}
 	k := kubePod{
 		TypeMeta: manifest.TypeMeta{APIVersion: "v1", Kind: "Pod"},
 		Metadata: manifest.Meta{Namespace: p.Namespace, Name: p.Name, Labels: p.Labels},
 		Spec: kubePodSpec{
-			PodSpec: kube.PodSpec{NodeName: p.Node, HostNetwork: p.HostNetwork}, Hostname: p.Hostname, Subdomain: p.Subdomain,
+			PodSpec:    kube.PodSpec{NodeName: p.Node, HostNetwork: p.HostNetwork},
+			Hostname:   p.Hostname,
+			Subdomain:  p.Subdomain,
 			Containers: []kubeContainer{c},
 		},
-		Status: kubePodStatus{PodStatus: kube.PodStatus{Phase: "Pending"}, Conditions: []kubePodCondition{{Type: "Ready", Status: "False"}}},
+		Status: kubePodStatus{
+			PodStatus:  kube.PodStatus{Phase: "Pending"},
+			Conditions: []kubePodCondition{{Type: "Ready", Status: "False"}},
+		},
 	}
 	if p.Terminating {
 		k.Metadata.DeletionTimestamp = &time.Time{}

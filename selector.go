@@ -29,16 +29,16 @@ type Requirement struct {
 	Values   []string `json:"values,omitempty"` // at least one for In and NotIn, none for the other operators
 }
 
-// Selector matches the label sets that meet all of its requirements. It is immutable, safe for concurrent use, and matches
-// without allocating. A nil *Selector matches nothing; an empty one matches everything.
+// Selector matches the label sets that meet all of its requirements. It is immutable, safe for concurrent use, and
+// matches without allocating. A nil *Selector matches nothing; an empty one matches everything.
 //
 // Its JSON form is Kubernetes' LabelSelector, with matchLabels and matchExpressions.
 type Selector struct {
 	reqs []Requirement // sorted and without duplicates, as are the values of each
 }
 
-// NewSelector returns a selector that requires all labels in match and all expressions. The error joins a [*FieldError] for
-// each invalid field, with paths such as "matchExpressions[0].values".
+// NewSelector returns a selector that requires all labels in match and all expressions. The error joins a [*FieldError]
+// for each invalid field, with paths such as "matchExpressions[0].values".
 func NewSelector(match Labels, exprs ...Requirement) (*Selector, error) {
 	var f manifest.Faults
 	s := buildSelector(&f, match, exprs)
@@ -88,7 +88,8 @@ func (r Requirement) validateFields(f *manifest.Faults, path string) {
 }
 
 func (r Requirement) compare(o Requirement) int {
-	return cmp.Or(strings.Compare(r.Key, o.Key), strings.Compare(string(r.Operator), string(o.Operator)), slices.Compare(r.Values, o.Values))
+	return cmp.Or(strings.Compare(r.Key, o.Key), strings.Compare(string(r.Operator), string(o.Operator)),
+		slices.Compare(r.Values, o.Values))
 }
 
 // Matches reports whether l meets every requirement.
@@ -201,7 +202,8 @@ func (s *Selector) MarshalJSON() ([]byte, error) {
 	return json.Marshal(k)
 }
 
-// UnmarshalJSON strictly decodes and validates a Kubernetes LabelSelector. The error joins a [*FieldError] for each invalid field.
+// UnmarshalJSON strictly decodes and validates a Kubernetes LabelSelector. The error joins a [*FieldError] for each
+// invalid field.
 func (s *Selector) UnmarshalJSON(data []byte) error {
 	var k labelSelector
 	f := manifest.Faults(manifest.Decode(data, &k))

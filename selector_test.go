@@ -105,14 +105,16 @@ func TestParseSelectorRefuses(t *testing.T) {
 		}
 	}
 	_, err := cp.ParseSelector("-a=b,c=-")
-	if joined, ok := err.(interface{ Unwrap() []error }); !ok || len(joined.Unwrap()) != 2 { //nolint:errorlint // the test checks the error's structure
+	joined, ok := err.(interface{ Unwrap() []error })
+	if !ok || len(joined.Unwrap()) != 2 { //nolint:errorlint // the test checks the error's structure
 		t.Errorf("two faults come as %v", err)
 	}
 }
 
 func TestSelectorMatches(t *testing.T) {
 	var none *cp.Selector
-	if none.Matches(nil) || none.Matches(cp.Labels{"a": "b"}) || none.Empty() || none.String() != "<none>" || none.Requirements() != nil {
+	if none.Matches(nil) || none.Matches(cp.Labels{"a": "b"}) || none.Empty() || none.String() != "<none>" ||
+		none.Requirements() != nil {
 		t.Error("a nil selector must match nothing")
 	}
 	all, err := cp.NewSelector(nil)
@@ -185,7 +187,10 @@ func randomSelector(rnd *rand.Rand) (cp.Labels, []cp.Requirement) {
 	}
 	var exprs []cp.Requirement
 	for range rnd.IntN(4) {
-		r := cp.Requirement{Key: key(), Operator: []cp.Operator{cp.OpIn, cp.OpNotIn, cp.OpExists, cp.OpDoesNotExist}[rnd.IntN(4)]}
+		r := cp.Requirement{
+			Key:      key(),
+			Operator: []cp.Operator{cp.OpIn, cp.OpNotIn, cp.OpExists, cp.OpDoesNotExist}[rnd.IntN(4)],
+		}
 		if r.Operator == cp.OpIn || r.Operator == cp.OpNotIn {
 			for range 1 + rnd.IntN(12) {
 				r.Values = append(r.Values, value()+[]string{"", "1", "2"}[rnd.IntN(3)])
@@ -229,7 +234,8 @@ func TestSelectorAgainstReference(t *testing.T) {
 			t.Fatalf("%s reads as %v, %v", data, &back, err)
 		}
 		rnd.Shuffle(len(exprs), func(i, j int) { exprs[i], exprs[j] = exprs[j], exprs[i] })
-		if again, err := cp.NewSelector(match, exprs...); err != nil || !again.Equal(s) || again.String() != s.String() {
+		if again, err := cp.NewSelector(match, exprs...); err != nil || !again.Equal(s) ||
+			again.String() != s.String() {
 			t.Fatalf("order of %v matters", exprs)
 		}
 	}
@@ -306,18 +312,33 @@ func TestSelectorJSON(t *testing.T) {
 		paths = append(paths, fe.Path)
 	}
 	slices.Sort(paths)
-	if got, want := strings.Join(slices.Compact(paths), " "), "matchExpressions[0].operator matchExpressions[1].values matchExpressions[2].values matchExpressions[2].values[1] "+
-		"matchExpressions[3].Key matchExpressions[3].key matchExpressions[3].operator matchLabel matchLabels matchLabels.a"; got != want {
+	if got, want := strings.Join(slices.Compact(paths),
+		" "),
+		"matchExpressions[0].operator matchExpressions[1].values matchExpressions[2].values matchExpressions[2].values[1] "+
+			"matchExpressions[3].Key matchExpressions[3].key matchExpressions[3].operator matchLabel matchLabels matchLabels.a"; got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 }
 
 func TestLabelsValidate(t *testing.T) {
-	good := cp.Labels{"app": "web", "example.com/Tier_1.b": "", strings.Repeat("a.", 126) + "a/x": strings.Repeat("v", 63)}
+	good := cp.Labels{
+		"app":                             "web",
+		"example.com/Tier_1.b":            "",
+		strings.Repeat("a.", 126) + "a/x": strings.Repeat("v", 63),
+	}
 	if err := good.Validate(); err != nil {
 		t.Error(err)
 	}
-	for k, v := range map[string]string{"": "", "a b": "", "a": "b c", "-a": "", "a/": "", "/a": "", "A/b": "", "b": strings.Repeat("v", 64)} {
+	for k, v := range map[string]string{
+		"":    "",
+		"a b": "",
+		"a":   "b c",
+		"-a":  "",
+		"a/":  "",
+		"/a":  "",
+		"A/b": "",
+		"b":   strings.Repeat("v", 64),
+	} {
 		if err := (cp.Labels{k: v}).Validate(); err == nil {
 			t.Errorf("%q=%q is valid", k, v)
 		}
@@ -329,7 +350,10 @@ func TestLabelsValidate(t *testing.T) {
 }
 
 func FuzzParseSelector(f *testing.F) {
-	for _, s := range []string{"", "app=web,tier in (a,b),!canary", "a!=,b notin (,x)", "in in (in)", "a==b", "!a,", "a in (", "x/y/z=1", "a=\x00", "ü"} {
+	for _, s := range []string{
+		"", "app=web,tier in (a,b),!canary", "a!=,b notin (,x)", "in in (in)", "a==b", "!a,", "a in (", "x/y/z=1",
+		"a=\x00", "ü",
+	} {
 		f.Add(s, "a", "b")
 	}
 	f.Fuzz(func(t *testing.T, in, key, value string) {
@@ -352,7 +376,9 @@ func FuzzParseSelector(f *testing.F) {
 }
 
 func FuzzSelectorJSON(f *testing.F) {
-	f.Add([]byte(`{"matchLabels":{"a":"1"},"matchExpressions":[{"key":"a","operator":"In","values":["2","1"]},{"key":"b","operator":"Exists"}]}`))
+	f.Add(
+		[]byte(`{"matchLabels":{"a":"1"},"matchExpressions":[{"key":"a","operator":"In","values":["2","1"]},{"key":"b","operator":"Exists"}]}`),
+	)
 	f.Add([]byte(`{"matchLabels":{"a":"1","a":"2"}}`))
 	f.Add([]byte(`null`))
 	f.Fuzz(func(t *testing.T, in []byte) {

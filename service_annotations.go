@@ -12,7 +12,8 @@ import (
 
 // The well-known label and annotations of a [Service].
 const (
-	LabelServiceProxyName   = "service.kubernetes.io/service-proxy-name"               // another proxy serves it, whatever the value
+	// Another proxy serves it, whatever the value.
+	LabelServiceProxyName   = "service.kubernetes.io/service-proxy-name"
 	AnnotationSourceRanges  = "service.beta.kubernetes.io/load-balancer-source-ranges" // prefixes, separated by commas
 	AnnotationTopologyMode  = "service.kubernetes.io/topology-mode"
 	AnnotationTopologyHints = "service.kubernetes.io/topology-aware-hints" // the older name of AnnotationTopologyMode
@@ -22,8 +23,8 @@ const (
 	AnnotationOwnerCreated = "clusterparts.github.io/owner-created"
 )
 
-// EffectiveSourceRanges returns SourceRanges or, if that is empty, the prefixes in [AnnotationSourceRanges]. If it cannot
-// parse them, the error joins a [*FieldError] for each invalid one.
+// EffectiveSourceRanges returns SourceRanges or, if that is empty, the prefixes in [AnnotationSourceRanges]. If it
+// cannot parse them, the error joins a [*FieldError] for each invalid one.
 func (s *Service) EffectiveSourceRanges() ([]netip.Prefix, error) {
 	if len(s.SourceRanges) > 0 {
 		return s.SourceRanges, nil
@@ -54,7 +55,8 @@ func (s *Service) validateKnownAnnotations(f *manifest.Faults) {
 	s.validateOwner(f)
 	mode, hasMode := s.Annotations[AnnotationTopologyMode]
 	if hints, hasHints := s.Annotations[AnnotationTopologyHints]; hasMode && hasHints && mode != hints {
-		f.Addf(annotationPath(AnnotationTopologyMode), "is %q, must equal %s, which is %q", mode, AnnotationTopologyHints, hints)
+		f.Addf(annotationPath(AnnotationTopologyMode), "is %q, must equal %s, which is %q",
+			mode, AnnotationTopologyHints, hints)
 	}
 	if _, has := s.Annotations[AnnotationSourceRanges]; has && len(s.SourceRanges) == 0 {
 		if s.EffectiveType() != TypeLoadBalancer {
@@ -79,7 +81,8 @@ func (s *Service) decodeOwner(f *manifest.Faults) {
 	s.Annotations = nilIfEmpty(s.Annotations)
 }
 
-// annotationsWithOwner is the reverse of decodeOwner. A node of an earlier version keeps annotations when it rewrites a service.
+// annotationsWithOwner is the reverse of decodeOwner. A node of an earlier version keeps annotations when it rewrites a
+// service.
 func (s *Service) annotationsWithOwner() map[string]string {
 	if s.Owner == "" {
 		return s.Annotations

@@ -15,8 +15,8 @@ import (
 const affinityDefault = 10800 * time.Second
 
 // UnmarshalJSON strictly decodes and validates a v1 Service, and applies the API server's defaults. The error joins a
-// [*FieldError] for each invalid field. Load-balancer addresses come from the status, except those with ipMode Proxy. The
-// trafficDistribution PreferClose is decoded as its newer name, PreferSameZone.
+// [*FieldError] for each invalid field. Load-balancer addresses come from the status, except those with ipMode Proxy.
+// The trafficDistribution PreferClose is decoded as its newer name, PreferSameZone.
 func (s *Service) UnmarshalJSON(data []byte) error {
 	v, err := decodeObject(data, &kubeService{}, "v1", "Service", (*Service).validateFields)
 	if err == nil {
@@ -69,7 +69,8 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 		s.defaultFamilies()
 	}
 	for i, text := range sp.LoadBalancerSourceRanges {
-		s.SourceRanges = append(s.SourceRanges, decodePrefix(f, fmt.Sprintf("spec.loadBalancerSourceRanges[%d]", i), text))
+		s.SourceRanges = append(s.SourceRanges,
+			decodePrefix(f, fmt.Sprintf("spec.loadBalancerSourceRanges[%d]", i), text))
 	}
 	for i, in := range k.Status.LoadBalancer.Ingress {
 		path := fmt.Sprintf("status.loadBalancer.ingress[%d]", i)
@@ -103,8 +104,8 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 	return s
 }
 
-// defaultFamilies applies the API server's defaults for address families, as far as they do not depend on the cluster. The
-// family of a headless service with a selector stays unset, because it is the cluster's primary family.
+// defaultFamilies applies the API server's defaults for address families, as far as they do not depend on the cluster.
+// The family of a headless service with a selector stays unset, because it is the cluster's primary family.
 func (s *Service) defaultFamilies() {
 	manual := s.Headless && len(s.Selector) == 0
 	if s.FamilyPolicy == "" {
@@ -180,14 +181,27 @@ func (k *kubeServicePort) toServicePort(f *manifest.Faults, path string) Service
 func (s Service) MarshalJSON() ([]byte, error) {
 	k := kubeService{
 		TypeMeta: manifest.TypeMeta{APIVersion: "v1", Kind: "Service"},
-		Metadata: manifest.Meta{Namespace: s.Namespace, Name: s.Name, Labels: s.Labels, Annotations: s.annotationsWithOwner()},
+		Metadata: manifest.Meta{
+			Namespace:   s.Namespace,
+			Name:        s.Name,
+			Labels:      s.Labels,
+			Annotations: s.annotationsWithOwner(),
+		},
 		Spec: kubeServiceSpec{
-			Type: string(s.EffectiveType()), Selector: s.Selector, ExternalName: s.ExternalName,
-			ClusterIPs: addrStrings(s.VIPs), IPFamilyPolicy: pointerOrNil(string(s.FamilyPolicy)), ExternalIPs: addrStrings(s.ExternalIPs),
-			LoadBalancerClass: pointerOrNil(s.LoadBalancerClass), SessionAffinity: "None",
-			InternalTrafficPolicy: pointerOrNil(string(s.InternalPolicy)), ExternalTrafficPolicy: string(s.ExternalPolicy),
-			TrafficDistribution: pointerOrNil(string(s.Distribution)), HealthCheckNodePort: int32(s.HealthCheckNodePort),
-			PublishNotReadyAddresses: s.PublishNotReady, LoadBalancerIP: s.RequestedLoadBalancerIP,
+			Type:                     string(s.EffectiveType()),
+			Selector:                 s.Selector,
+			ExternalName:             s.ExternalName,
+			ClusterIPs:               addrStrings(s.VIPs),
+			IPFamilyPolicy:           pointerOrNil(string(s.FamilyPolicy)),
+			ExternalIPs:              addrStrings(s.ExternalIPs),
+			LoadBalancerClass:        pointerOrNil(s.LoadBalancerClass),
+			SessionAffinity:          "None",
+			InternalTrafficPolicy:    pointerOrNil(string(s.InternalPolicy)),
+			ExternalTrafficPolicy:    string(s.ExternalPolicy),
+			TrafficDistribution:      pointerOrNil(string(s.Distribution)),
+			HealthCheckNodePort:      int32(s.HealthCheckNodePort),
+			PublishNotReadyAddresses: s.PublishNotReady,
+			LoadBalancerIP:           s.RequestedLoadBalancerIP,
 		},
 	}
 	sp := &k.Spec
@@ -207,12 +221,19 @@ func (s Service) MarshalJSON() ([]byte, error) {
 		sp.LoadBalancerSourceRanges = append(sp.LoadBalancerSourceRanges, p.String())
 	}
 	for _, a := range s.LoadBalancerIPs {
-		k.Status.LoadBalancer.Ingress = append(k.Status.LoadBalancer.Ingress, kubeIngress{IP: a.String(), IPMode: pointerOrNil("VIP")})
+		k.Status.LoadBalancer.Ingress = append(k.Status.LoadBalancer.Ingress, kubeIngress{
+			IP:     a.String(),
+			IPMode: pointerOrNil("VIP"),
+		})
 	}
 	for _, p := range s.Ports {
 		kp := kubeServicePort{
-			Name: p.Name, Protocol: string(p.Protocol.orTCP()), Port: int32(p.Port), NodePort: int32(p.NodePort), AppProtocol: pointerOrNil(p.AppProtocol),
-			TargetPort: &manifest.IntOrString{IsInt: true, Int: int32(cmp.Or(p.TargetPort, p.Port))},
+			Name:        p.Name,
+			Protocol:    string(p.Protocol.orTCP()),
+			Port:        int32(p.Port),
+			NodePort:    int32(p.NodePort),
+			AppProtocol: pointerOrNil(p.AppProtocol),
+			TargetPort:  &manifest.IntOrString{IsInt: true, Int: int32(cmp.Or(p.TargetPort, p.Port))},
 		}
 		if p.TargetName != "" {
 			kp.TargetPort = &manifest.IntOrString{Name: p.TargetName}

@@ -12,10 +12,10 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// Validate returns nil, or an error that joins a [*FieldError] for everything that Kubernetes 1.37 rejects in a new Service,
-// with Kubernetes' field paths. Cluster IPs and the health check node port may be missing, because another part allocates
-// them. An empty string counts as an absent field; UnmarshalJSON, which can tell the two apart, rejects an empty appProtocol
-// and the like.
+// Validate returns nil, or an error that joins a [*FieldError] for everything that Kubernetes 1.37 rejects in a new
+// Service, with Kubernetes' field paths. Cluster IPs and the health check node port may be missing, because another
+// part allocates them. An empty string counts as an absent field; UnmarshalJSON, which can tell the two apart, rejects
+// an empty appProtocol and the like.
 func (s Service) Validate() error {
 	var f manifest.Faults
 	s.validateFields(&f, nil)
@@ -39,7 +39,8 @@ func (s *Service) validateFields(f *manifest.Faults, paths sourcePaths) {
 	validateEnum(f, "spec.ipFamilyPolicy", s.FamilyPolicy, "", SingleStack, PreferDualStack, RequireDualStack)
 
 	if kind == TypeExternalName {
-		f.Check("spec.externalName", quoteValue(s.ExternalName, manifest.DNSSubdomain(strings.TrimSuffix(s.ExternalName, "."))))
+		f.Check("spec.externalName",
+			quoteValue(s.ExternalName, manifest.DNSSubdomain(strings.TrimSuffix(s.ExternalName, "."))))
 		if s.Headless || len(s.VIPs) > 0 {
 			f.Add("spec.clusterIPs", "must be empty when type is ExternalName")
 		}
@@ -258,8 +259,8 @@ func (e *Endpoint) validateFields(f *manifest.Faults, path string) {
 	hints(path+".hints.forNodes", e.ForNodes, manifest.DNSSubdomain)
 }
 
-// Validate returns nil, or an error that joins a [*FieldError] for everything that Kubernetes 1.37 rejects in these fields
-// of a Pod, with Kubernetes' field paths. The paths of ports refer to the first container.
+// Validate returns nil, or an error that joins a [*FieldError] for everything that Kubernetes 1.37 rejects in these
+// fields of a Pod, with Kubernetes' field paths. The paths of ports refer to the first container.
 func (p Pod) Validate() error {
 	var f manifest.Faults
 	p.validateFields(&f, nil)
@@ -284,7 +285,9 @@ func (p *Pod) validateFields(f *manifest.Faults, paths sourcePaths) {
 	for i, port := range p.Ports {
 		path := paths.pathAt(i, "spec.containers[0].ports[%d]")
 		validatePodPort(f, path, port)
-		if slices.ContainsFunc(p.Ports[:i], func(o PodPort) bool { return o.Name == port.Name && o.Protocol.orTCP() == port.Protocol.orTCP() }) {
+		if slices.ContainsFunc(p.Ports[:i], func(o PodPort) bool {
+			return o.Name == port.Name && o.Protocol.orTCP() == port.Protocol.orTCP()
+		}) {
 			f.Addf(path+".name", "%q is a duplicate", port.Name)
 		}
 	}
@@ -298,8 +301,8 @@ func validatePodPort(f *manifest.Faults, path string, port PodPort) {
 	}
 }
 
-// Validate returns nil, or an error that joins a [*FieldError] for everything that Kubernetes 1.37 rejects in these fields
-// of a Node, with Kubernetes' field paths.
+// Validate returns nil, or an error that joins a [*FieldError] for everything that Kubernetes 1.37 rejects in these
+// fields of a Node, with Kubernetes' field paths.
 func (n Node) Validate() error {
 	var f manifest.Faults
 	n.validateFields(&f, nil)
@@ -314,8 +317,8 @@ func (n *Node) validateFields(f *manifest.Faults, paths sourcePaths) {
 	}
 }
 
-// Validate returns nil, or an error that joins a [*FieldError] for everything that Kubernetes 1.37 rejects in a Namespace,
-// with Kubernetes' field paths.
+// Validate returns nil, or an error that joins a [*FieldError] for everything that Kubernetes 1.37 rejects in a
+// Namespace, with Kubernetes' field paths.
 func (n Namespace) Validate() error {
 	var f manifest.Faults
 	n.validateFields(&f, nil)

@@ -39,9 +39,9 @@ func (o Op) String() string {
 // Event is one change to a keyed set of values.
 //
 // Revision is a revision of the store that the values came from, or 0 if there is no store. On Put and Delete it is the
-// revision of the write; other keys of the same or an earlier write may still follow. Only on Synced and Progress does it
-// guarantee that the watch has sent everything up to that revision. A store therefore sends Progress after the last event of
-// a write, and also for writes that do not affect the watch. One Progress may cover several writes.
+// revision of the write; other keys of the same or an earlier write may still follow. Only on Synced and Progress does
+// it guarantee that the watch has sent everything up to that revision. A store therefore sends Progress after the last
+// event of a write, and also for writes that do not affect the watch. One Progress may cover several writes.
 type Event[T any] struct {
 	Op       Op
 	Key      string // name or namespace/name; set for Put and Delete
@@ -52,16 +52,17 @@ type Event[T any] struct {
 // Watch is the signature of the method by which every part publishes changes. Parts are connected by passing the method
 // value.
 //
-// Calling the method does no work. Ranging over the sequence starts a watch: a Put for every existing key, one Synced, then
-// every change in order. A slow consumer delays neither the producer nor other consumers, but may see only the last of
-// several changes to a key. Breaking out of the loop or ending ctx releases the watch. Ranging again starts a new one.
+// Calling the method does no work. Ranging over the sequence starts a watch: a Put for every existing key, one Synced,
+// then every change in order. A slow consumer delays neither the producer nor other consumers, but may see only the
+// last of several changes to a key. Breaking out of the loop or ending ctx releases the watch. Ranging again starts a
+// new one.
 //
-// A watch recovers from transient failures (a lost leader, compaction, falling behind) by sending Reset, a new snapshot and
-// Synced. Reset clears nothing: keep the current state until Synced, then drop the keys that the new snapshot lacks. A
-// Delete before Synced cancels a Put of the same snapshot.
+// A watch recovers from transient failures (a lost leader, compaction, falling behind) by sending Reset, a new snapshot
+// and Synced. Reset clears nothing: keep the current state until Synced, then drop the keys that the new snapshot
+// lacks. A Delete before Synced cancels a Put of the same snapshot.
 //
-// A part that follows other parts delays Synced until it has a complete snapshot of its inputs. Until then, consumers must
-// not remove any state that existed before.
+// A part that follows other parts delays Synced until it has a complete snapshot of its inputs. Until then, consumers
+// must not remove any state that existed before.
 //
 // A watch never ends silently. Unless the consumer breaks out of the loop, the last pair carries an error: ctx's error,
 // [ErrClosed], or the failure that ended the watch.

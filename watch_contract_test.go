@@ -44,7 +44,14 @@ func checkProducer[T any](t *testing.T, open func(*testing.T) watchtest.Producin
 func TestSourceIsProducer(t *testing.T) {
 	checkProducer(t, func(*testing.T) watchtest.Producing[thing] {
 		s := watchtest.NewSource(new(watchtest.Store), makeThing)
-		return watchtest.Producing[thing]{Watch: s.Watch, N: nOf, Set: s.Set, Delete: s.Delete, Sync: s.Sync, Reset: s.Reset}
+		return watchtest.Producing[thing]{
+			Watch:  s.Watch,
+			N:      nOf,
+			Set:    s.Set,
+			Delete: s.Delete,
+			Sync:   s.Sync,
+			Reset:  s.Reset,
+		}
 	})
 }
 
@@ -59,7 +66,14 @@ func TestMapIsProducer(t *testing.T) {
 	checkProducer(t, func(*testing.T) watchtest.Producing[int] {
 		s := watchtest.NewSource(new(watchtest.Store), makeThing)
 		w := cp.Map(s.Watch, func(t thing) (int, bool) { return t.n, t.n > 0 })
-		return watchtest.Producing[int]{Watch: w, N: func(n int) int { return n }, Set: s.Set, Delete: s.Delete, Sync: s.Sync, Reset: s.Reset}
+		return watchtest.Producing[int]{
+			Watch:  w,
+			N:      func(n int) int { return n },
+			Set:    s.Set,
+			Delete: s.Delete,
+			Sync:   s.Sync,
+			Reset:  s.Reset,
+		}
 	})
 }
 

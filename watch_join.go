@@ -5,12 +5,12 @@ import (
 	"iter"
 )
 
-// Join combines each A with the B whose key names returns. b is nil while that B does not exist, and when names returns "".
-// The result has the keys of as. If f returns false the value is omitted, and deleted if it was present. The cost of a
-// change to a B is proportional to the number of As that refer to it.
+// Join combines each A with the B whose key names returns. b is nil while that B does not exist, and when names returns
+// "". The result has the keys of as. If f returns false the value is omitted, and deleted if it was present. The cost
+// of a change to a B is proportional to the number of As that refer to it.
 //
-// Resets and revisions are handled as in [Merge]; the revision of a value is the later of its A's and its B's. names and f
-// must be pure and must not retain b.
+// Resets and revisions are handled as in [Merge]; the revision of a value is the later of its A's and its B's. names
+// and f must be pure and must not retain b.
 func Join[A, B, U any](as Watch[A], bs Watch[B], names func(A) string, f func(a A, b *B) (U, bool)) Watch[U] {
 	both := Merge(
 		prefixKeys(as, "a", func(a A) either[A, B] { return either[A, B]{a: a} }),
@@ -18,8 +18,13 @@ func Join[A, B, U any](as Watch[A], bs Watch[B], names func(A) string, f func(a 
 	return func(ctx context.Context) iter.Seq2[Event[U], error] {
 		return func(yield func(Event[U], error) bool) {
 			j := joiner[A, B, U]{
-				yield: yield, names: names, f: f,
-				as: map[string]leftEntry[A]{}, bs: map[string]*rightEntry[B]{}, referrers: map[string]map[string]bool{}, emitted: map[string]uint64{},
+				yield:     yield,
+				names:     names,
+				f:         f,
+				as:        map[string]leftEntry[A]{},
+				bs:        map[string]*rightEntry[B]{},
+				referrers: map[string]map[string]bool{},
+				emitted:   map[string]uint64{},
 			}
 			for ev, err := range both(ctx) {
 				if err != nil {

@@ -5,8 +5,8 @@ import (
 	"iter"
 )
 
-// Map returns w with its values converted by f. If f returns false the value is omitted, and deleted if it was present. f
-// must be pure.
+// Map returns w with its values converted by f. If f returns false the value is omitted, and deleted if it was present.
+// f must be pure.
 //
 //go:noinline
 func Map[T, U any](w Watch[T], f func(T) (U, bool)) Watch[U] {

@@ -20,9 +20,9 @@ func (e *ClashError) Error() string {
 }
 
 // Merge combines watches with disjoint keys into one. A key that comes from two of them ends the result with a
-// [*ClashError]. Synced is sent once all watches have sent it. A Reset is not passed on; instead, keys missing from the new
-// snapshot are sent as Delete. Revisions must all come from the same store, or be 0. Synced and Progress carry the lowest
-// revision that all watches have reached.
+// [*ClashError]. Synced is sent once all watches have sent it. A Reset is not passed on; instead, keys missing from the
+// new snapshot are sent as Delete. Revisions must all come from the same store, or be 0. Synced and Progress carry the
+// lowest revision that all watches have reached.
 func Merge[T any](watches ...Watch[T]) Watch[T] {
 	return func(parent context.Context) iter.Seq2[Event[T], error] {
 		return func(yield func(Event[T], error) bool) {

@@ -81,8 +81,8 @@ func TestRestartRepairs(t *testing.T) {
 	})
 }
 
-// A data plane follows a tracker whose store takes a second to respond. The tracker withholds Synced until then, so none of
-// the 1,000 services in the kernel is ever removed.
+// A data plane follows a tracker whose store takes a second to respond. The tracker withholds Synced until then, so
+// none of the 1,000 services in the kernel is ever removed.
 func TestSlowStoreRemovesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const services = 1000
@@ -190,7 +190,8 @@ func TestMergeKeepsResetInside(t *testing.T) {
 		synctest.Wait()
 		a.Lose(2)
 		synctest.Wait()
-		if want := map[string]thing{"k1": makeThing(1, 1), "k3": makeThing(3, 3), "k4": makeThing(4, 4)}; !maps.Equal(view.Have, want) {
+		want := map[string]thing{"k1": makeThing(1, 1), "k3": makeThing(3, 3), "k4": makeThing(4, 4)}
+		if !maps.Equal(view.Have, want) {
 			t.Errorf("has %v, want %v", view.Have, want)
 		}
 		cancel()
@@ -198,8 +199,8 @@ func TestMergeKeepsResetInside(t *testing.T) {
 	})
 }
 
-// A policy is written before its pod. Two watches are not ordered, so the pod may arrive first. A consumer that waits until
-// the rules have reached the pod's revision never sees the pod without its policy.
+// A policy is written before its pod. Two watches are not ordered, so the pod may arrive first. A consumer that waits
+// until the rules have reached the pod's revision never sees the pod without its policy.
 func TestWaitRevision(t *testing.T) {
 	n := scale.N(2000)
 	store := new(watchtest.Store)

@@ -14,7 +14,8 @@ type wholeCosts struct{ idleRSS, idlePSS, firstPod float64 }
 const kubeAPIServer = "kube-apiserver 1.34.3, etcd 3.4.16"
 
 func apiServerRows() []row {
-	servers, wholes := &sharedRounds[[2]apiCosts]{measure: measureAPIServers}, &sharedRounds[[2]wholeCosts]{measure: measureOrchestrators}
+	servers := &sharedRounds[[2]apiCosts]{measure: measureAPIServers}
+	wholes := &sharedRounds[[2]wholeCosts]{measure: measureOrchestrators}
 	ofServer := func(work, unit string, goal target, figure func(apiCosts) float64) row {
 		return row{area: "apiserver", work: work, unit: unit, peer: kubeAPIServer, target: goal,
 			both: servers.both(func(r [2]apiCosts) (float64, float64) { return figure(r[0]), figure(r[1]) })}
@@ -24,19 +25,41 @@ func apiServerRows() []row {
 			both: wholes.both(func(r [2]wholeCosts) (float64, float64) { return figure(r[0]), figure(r[1]) })}
 	}
 	return []row{
-		ofServer("server: from the first start until it is ready: CPU", "ms", ratioAtMost(0.02), func(c apiCosts) float64 { return c.startCPU }),
+		ofServer("server: from the first start until it is ready: CPU",
+			"ms", ratioAtMost(0.02), func(c apiCosts) float64 { return c.startCPU }),
 		ofServer("server: idle: RSS", "MB", ratioAtMost(0.2), func(c apiCosts) float64 { return c.idleRSS }),
-		ofServer("server: creates of ConfigMaps, 32 clients", "creates/s", ratioAtLeast(3), func(c apiCosts) float64 { return c.configMaps }),
-		ofServer("server: creates of pods with one spec, 32 clients", "creates/s", ratioAtLeast(3), func(c apiCosts) float64 { return c.pods }),
-		ofServer("server: the same if no two have the same spec", "creates/s", target{}, func(c apiCosts) float64 { return c.distinctPods }),
-		ofServer("server: a list of 10,000 pods in JSON, median of 5", "ms", ratioAtMost(0.5), func(c apiCosts) float64 { return c.list }),
-		ofServer("server: the same for a client that prefers protobuf, which ours lacks", "ms", target{}, func(c apiCosts) float64 { return c.compactList }),
-		ofServer("server: the first such list in JSON", "ms", target{}, func(c apiCosts) float64 { return c.firstList }),
-		ofServer("server: events to 100 watchers", "events/s", ratioAtLeast(3), func(c apiCosts) float64 { return c.events }),
-		{area: "apiserver", work: "rollout: 2,000 pods with a service, the server open and a watch of pods: CPU", unit: "ms", peer: "ours without the server",
-			target: ratioAtMost(1.5), both: measureWatchedRollout},
-		ofWhole("orchestrator: idle with one pod: PSS", "MB", ratioAtMost(0.15), func(c wholeCosts) float64 { return c.idlePSS }),
-		ofWhole("orchestrator: the same as RSS, which counts our program again for each of its processes", "MB", target{}, func(c wholeCosts) float64 { return c.idleRSS }),
-		ofWhole("orchestrator: from the first start to a ready pod", "ms", ratioAtMost(0.1), func(c wholeCosts) float64 { return c.firstPod }),
+		ofServer("server: creates of ConfigMaps, 32 clients", "creates/s", ratioAtLeast(3), func(c apiCosts) float64 {
+			return c.configMaps
+		}),
+		ofServer("server: creates of pods with one spec, 32 clients",
+			"creates/s", ratioAtLeast(3), func(c apiCosts) float64 { return c.pods }),
+		ofServer("server: the same if no two have the same spec", "creates/s", target{}, func(c apiCosts) float64 {
+			return c.distinctPods
+		}),
+		ofServer("server: a list of 10,000 pods in JSON, median of 5",
+			"ms", ratioAtMost(0.5), func(c apiCosts) float64 { return c.list }),
+		ofServer("server: the same for a client that prefers protobuf, which ours lacks",
+			"ms", target{}, func(c apiCosts) float64 { return c.compactList }),
+		ofServer("server: the first such list in JSON", "ms", target{}, func(c apiCosts) float64 {
+			return c.firstList
+		}),
+		ofServer("server: events to 100 watchers", "events/s", ratioAtLeast(3), func(c apiCosts) float64 {
+			return c.events
+		}),
+		{
+			area:   "apiserver",
+			work:   "rollout: 2,000 pods with a service, the server open and a watch of pods: CPU",
+			unit:   "ms",
+			peer:   "ours without the server",
+			target: ratioAtMost(1.5),
+			both:   measureWatchedRollout,
+		},
+		ofWhole("orchestrator: idle with one pod: PSS", "MB", ratioAtMost(0.15), func(c wholeCosts) float64 {
+			return c.idlePSS
+		}),
+		ofWhole("orchestrator: the same as RSS, which counts our program again for each of its processes",
+			"MB", target{}, func(c wholeCosts) float64 { return c.idleRSS }),
+		ofWhole("orchestrator: from the first start to a ready pod",
+			"ms", ratioAtMost(0.1), func(c wholeCosts) float64 { return c.firstPod }),
 	}
 }

@@ -27,12 +27,14 @@ const (
 	apiPods       = "api/v1/namespaces/default/pods"
 )
 
-var apiConfigMap = `{"metadata": {"name": "%s", "labels": {"app": "web"}}, "data": {"settings": "` + strings.Repeat("x", 256) + `"}}`
+var apiConfigMap = `{"metadata": {"name": "%s", "labels": {"app": "web"}}, "data": {"settings": "` +
+	strings.Repeat("x", 256) + `"}}`
 
 const apiPod = `{"metadata": {"name": "%s", "labels": {"app": "web"}}, "spec": {"containers": [{"name": "main", "image": "web", "command": ["/bin/web", "-port", "8080"],
 	"ports": [{"name": "http", "containerPort": 8080}], "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}}}]}}`
 
-// onNewMachine gives work a box, and a client for whichever API server it starts there. The client speaks JSON without gzip, over HTTP/1.1.
+// onNewMachine gives work a box, and a client for whichever API server it starts there. The client speaks JSON without
+// gzip, over HTTP/1.1.
 func onNewMachine(ctx context.Context, work func(context.Context, *kubernetes) error) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
@@ -49,7 +51,8 @@ func onNewMachine(ctx context.Context, work func(context.Context, *kubernetes) e
 	return work(ctx, k)
 }
 
-// measureAPIServers gives both RBAC, TLS, a disk with fsync and no limits of rate. In the peer's favour, ours includes a whole node and its controllers.
+// measureAPIServers gives both RBAC, TLS, a disk with fsync and no limits of rate. In the peer's favour, ours includes
+// a whole node and its controllers.
 func measureAPIServers(ctx context.Context) (r [2]apiCosts, _ error) {
 	program, err := buildProgram(ctx, "../cluster/apiserver/internal/benchapi")
 	if err != nil {
@@ -85,7 +88,8 @@ func (k *kubernetes) startOurServer(ctx context.Context, program, parts string) 
 }
 
 func (k *kubernetes) loadAPIServer(ctx context.Context, c *apiCosts) (err error) {
-	_, _ = k.fetch(ctx, "POST", "api/v1/namespaces/default/serviceaccounts", `{"metadata": {"name": "default"}}`) // ours has it
+	// Ours has it.
+	_, _ = k.fetch(ctx, "POST", "api/v1/namespaces/default/serviceaccounts", `{"metadata": {"name": "default"}}`)
 	c.events, err = k.measureEvents(ctx)
 	if err != nil {
 		return err
@@ -109,11 +113,14 @@ func (k *kubernetes) loadAPIServer(ctx context.Context, c *apiCosts) (err error)
 	}
 	c.firstList = inJSON[0]
 	c.list, c.compactList = median(inJSON), median(compact)
-	c.distinctPods, err = k.createObjects(ctx, apiPods, strings.Replace(apiPod, "-port", "%[1]s", 1), "distinct", apiObjects/4)
+	c.distinctPods, err = k.createObjects(ctx, apiPods, strings.Replace(apiPod, "-port", "%[1]s", 1),
+		"distinct", apiObjects/4)
 	return err
 }
 
-func (k *kubernetes) createObjects(ctx context.Context, path, format, prefix string, count int) (perSecond float64, _ error) {
+func (k *kubernetes) createObjects(
+	ctx context.Context, path, format, prefix string, count int,
+) (perSecond float64, _ error) {
 	began := time.Now()
 	err := forEachAtOnce(count, func(i int) error {
 		_, err := k.fetch(ctx, "POST", path, fmt.Sprintf(format, fmt.Sprint(prefix, i)))

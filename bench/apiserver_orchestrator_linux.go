@@ -14,8 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// measureOrchestrators starts each on an empty machine, gives it an image and a pod, and waits until that is ready. Ours runs on crun,
-// and includes a proxy, DNS, a gateway and a registry, which the peer lacks.
+// measureOrchestrators starts each on an empty machine, gives it an image and a pod, and waits until that is ready.
+// Ours runs on crun, and includes a proxy, DNS, a gateway and a registry, which the peer lacks.
 func measureOrchestrators(ctx context.Context) (r [2]wholeCosts, _ error) {
 	program, err := buildProgram(ctx, "../examples/orchestrator")
 	if err != nil {
@@ -52,7 +52,8 @@ func measureOrchestrators(ctx context.Context) (r [2]wholeCosts, _ error) {
 
 func (k *kubernetes) bootOrchestrator(ctx context.Context, program string) (image string, _ error) {
 	config := k.dir + "/orchestrator.yaml"
-	if err := os.WriteFile(config, fmt.Appendf(nil, "{name: box, dir: %q, advertise: %s}", k.dir+"/node", boxAddr), 0o600); err != nil {
+	if err := os.WriteFile(config, fmt.Appendf(nil, "{name: box, dir: %q, advertise: %s}", k.dir+"/node", boxAddr),
+		0o600); err != nil {
 		return "", err
 	}
 	if err := k.startAll(program + " up -config orchestrator.yaml"); err != nil {

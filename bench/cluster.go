@@ -32,17 +32,25 @@ func clusterRows() []row {
 	}
 	idle := &sharedRounds[idleClusterTimes]{measure: measureIdleCluster}
 	rows := []row{
-		alone("three nodes: a process, from the Put of its set until it is ready, p50", idle.side(func(t idleClusterTimes) float64 { return t.ready })),
+		alone("three nodes: a process, from the Put of its set until it is ready, p50",
+			idle.side(func(t idleClusterTimes) float64 { return t.ready })),
 		alone("three nodes: Close of all", idle.side(func(t idleClusterTimes) float64 { return t.closed })),
 		alone("100,000 pods: a node restarts, until it is ready", measureRestartWithManyPods),
 	}
 	for _, limit := range []time.Duration{2 * time.Second, 5 * time.Second, 10 * time.Second} {
-		work := fmt.Sprintf("Failover %v: the node that leads is cut off, until its pods run elsewhere, worst of 30", limit)
-		rows = append(rows, row{area: "cluster", work: work, unit: "ms", peer: "what Config.Failover promises", target: ratioAtMost(1),
+		work := fmt.Sprintf("Failover %v: the node that leads is cut off, until its pods run elsewhere, worst of 30",
+			limit)
+		rows = append(rows, row{
+			area:   "cluster",
+			work:   work,
+			unit:   "ms",
+			peer:   "what Config.Failover promises",
+			target: ratioAtMost(1),
 			both: func(ctx context.Context) (float64, float64, error) {
 				worst, err := measureWorstFailover(ctx, limit)
 				return worst, toMillis(limit), err
-			}})
+			},
+		})
 	}
 	return rows
 }
@@ -71,7 +79,9 @@ type realCluster struct {
 	nodes   []*cluster.Node
 }
 
-func openRealCluster(ctx context.Context, run func(context.Context, cluster.Running) error) (c *realCluster, err error) {
+func openRealCluster(
+	ctx context.Context, run func(context.Context, cluster.Running) error,
+) (c *realCluster, err error) {
 	c = &realCluster{}
 	c.dir, err = os.MkdirTemp("", "bench-cluster")
 	if err != nil {
@@ -117,7 +127,8 @@ func measureIdleCluster(ctx context.Context) (t idleClusterTimes, err error) {
 	}
 	defer func() { err = errors.Join(err, c.closeAndRemove()) }()
 	set := workload.Set{Replicas: 1, Pod: workload.Pod{
-		Command: []string{self, podArgument, "$(POD_IP):8080"}, Ports: []clusterparts.PodPort{{Name: "http", Port: 8080}},
+		Command: []string{self, podArgument, "$(POD_IP):8080"},
+		Ports:   []clusterparts.PodPort{{Name: "http", Port: 8080}},
 	}}
 	var took []time.Duration
 	for i := range 21 {
@@ -147,7 +158,8 @@ func measureRestartAgainstStore(ctx context.Context) (node, store float64, err e
 }
 
 // timeRestarts stores 1,000 services of 100 pods each, which run on 1,000 nodes that only have rows. Ready means that
-// the restarted node serves all their names and endpoints. It restarts once for each of the arguments, and returns the times by those.
+// the restarted node serves all their names and endpoints. It restarts once for each of the arguments, and returns the
+// times by those.
 func timeRestarts(ctx context.Context, arguments ...string) (ms map[string][]float64, err error) {
 	c, err := openRealCluster(ctx, nil)
 	if err != nil {
@@ -161,7 +173,9 @@ func timeRestarts(ctx context.Context, arguments ...string) (ms map[string][]flo
 			return nil, err
 		}
 	}
-	i := slices.IndexFunc(c.nodes, func(n *cluster.Node) bool { return n.Name() != n.Leader() && !n.Store.Stats().Leading })
+	i := slices.IndexFunc(c.nodes, func(n *cluster.Node) bool {
+		return n.Name() != n.Leader() && !n.Store.Stats().Leading
+	})
 	if err := errors.Join(c.nodes[0].WaitRevision(ctx, rev), c.nodes[i].Close()); err != nil {
 		return nil, err
 	}
@@ -185,11 +199,20 @@ func timeRestarts(ctx context.Context, arguments ...string) (ms map[string][]flo
 // storeArgument is as nodeArgument, for only the store of that node.
 const storeArgument = "restart-as-store"
 
-var restarters = map[string]func(name, dir, listen string) error{nodeArgument: restartAsNode, storeArgument: restartAsStore}
+var restarters = map[string]func(name, dir, listen string) error{
+	nodeArgument:  restartAsNode,
+	storeArgument: restartAsStore,
+}
 
 func restartAsStore(name, dir, listen string) error {
 	began := time.Now()
-	s, err := raftstore.Open(raftstore.Config{Name: name, Cluster: "cluster", Dir: filepath.Join(dir, "store"), Listen: listen, HeartbeatTimeout: 1500 * time.Millisecond})
+	s, err := raftstore.Open(raftstore.Config{
+		Name:             name,
+		Cluster:          "cluster",
+		Dir:              filepath.Join(dir, "store"),
+		Listen:           listen,
+		HeartbeatTimeout: 1500 * time.Millisecond,
+	})
 	if err != nil {
 		return err
 	}
@@ -202,7 +225,8 @@ func restartAsStore(name, dir, listen string) error {
 	return err
 }
 
-// nodeArgument makes this program a node that restarts, with a heap of its own, and prints how many milliseconds that took.
+// nodeArgument makes this program a node that restarts, with a heap of its own, and prints how many milliseconds that
+// took.
 const nodeArgument = "restart-as-node"
 
 func restartAsNode(name, dir, listen string) error {
@@ -222,18 +246,30 @@ func restartAsNode(name, dir, listen string) error {
 	return nil
 }
 
-// storeRunningSet writes the rows that a service, its set's pods and one node would have. The node is Away, so that nobody waits
-// for it. The leader connects to the TCP ports of such a node's pods, so these have UDP and addresses that stay on this machine.
+// storeRunningSet writes the rows that a service, its set's pods and one node would have. The node is Away, so that
+// nobody waits for it. The leader connects to the TCP ports of such a node's pods, so these have UDP and addresses that
+// stay on this machine.
 func storeRunningSet(ctx context.Context, n *cluster.Node, i int) (raftstore.Revision, error) {
 	name, labels := fmt.Sprint("app", i), clusterparts.Labels{"app": fmt.Sprint("app", i)}
-	plan, err := workload.Plan(workload.Input{Key: "default/" + name, Owner: "/apps/" + name, Now: time.Now().UTC(), Set: workload.Set{Replicas: 100, Pod: workload.Pod{
-		Labels: labels, Command: []string{"/bin/web", "-port", "$(PORT)"}, Requests: map[string]int64{"cpu": 250, "memory": 1 << 28},
-		Ports: []clusterparts.PodPort{{Name: "quic", Port: 8080, Protocol: clusterparts.UDP}},
-	}}})
+	plan, err := workload.Plan(workload.Input{
+		Key:   "default/" + name,
+		Owner: "/apps/" + name,
+		Now:   time.Now().UTC(),
+		Set: workload.Set{Replicas: 100, Pod: workload.Pod{
+			Labels:   labels,
+			Command:  []string{"/bin/web", "-port", "$(PORT)"},
+			Requests: map[string]int64{"cpu": 250, "memory": 1 << 28},
+			Ports:    []clusterparts.PodPort{{Name: "quic", Port: 8080, Protocol: clusterparts.UDP}},
+		}},
+	})
 	if err != nil {
 		return 0, err
 	}
-	service := clusterparts.Service{Headless: true, Selector: labels, Ports: []clusterparts.ServicePort{{Port: 8080, Protocol: clusterparts.UDP}}}
+	service := clusterparts.Service{
+		Headless: true,
+		Selector: labels,
+		Ports:    []clusterparts.ServicePort{{Port: 8080, Protocol: clusterparts.UDP}},
+	}
 	if _, err := n.Services.Put(ctx, "default/"+name, service); err != nil {
 		return 0, err
 	}
@@ -245,7 +281,10 @@ func storeRunningSet(ctx context.Context, n *cluster.Node, i int) (raftstore.Rev
 		node := fmt.Sprint("worker", i)
 		put("/apps/"+name, nil)
 		put(workload.Prefix+"leases/"+node, nil)
-		put(n.Nodes.Prefix()+node, cluster.NodeInfo{Name: node, Status: cluster.NodeStatus{State: cluster.Away, RunsPods: true, Failover: time.Hour}})
+		put(n.Nodes.Prefix()+node, cluster.NodeInfo{
+			Name:   node,
+			Status: cluster.NodeStatus{State: cluster.Away, RunsPods: true, Failover: time.Hour},
+		})
 		for j, p := range plan.Create {
 			s := &p.Status
 			s.Node, s.Placement, s.Phase, s.Ready, s.ReadySince = node, tx.Revision(), workload.Running, true, s.Created
@@ -281,12 +320,14 @@ func measureFailover(ctx context.Context, limit time.Duration) (ms float64, err 
 		running[node] += change
 		return running["n1"] + running["n2"] + running["n3"] - running[node]
 	}
-	c, err := cluster.Local(ctx, cluster.LocalConfig{Node: cluster.Config{Failover: limit, Run: func(ctx context.Context, r cluster.Running) error {
-		count(r.Status.Node, 1)
-		<-ctx.Done()
-		count(r.Status.Node, -1)
-		return nil
-	}}})
+	c, err := cluster.Local(ctx, cluster.LocalConfig{
+		Node: cluster.Config{Failover: limit, Run: func(ctx context.Context, r cluster.Running) error {
+			count(r.Status.Node, 1)
+			<-ctx.Done()
+			count(r.Status.Node, -1)
+			return nil
+		}},
+	})
 	if err != nil {
 		return 0, err
 	}

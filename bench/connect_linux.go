@@ -123,7 +123,9 @@ func checkDenied(ns *netns.NS, to netip.AddrPort) error {
 		switch {
 		case err == nil:
 			return fmt.Errorf("%s was reached, and should not have been", to)
-		case errors.Is(err, unix.EINPROGRESS), errors.Is(err, unix.ETIMEDOUT), errors.Is(err, unix.EAGAIN), errors.Is(err, unix.EALREADY): // the last after a signal
+		case errors.Is(err, unix.EINPROGRESS), errors.Is(err, unix.ETIMEDOUT), errors.Is(err, unix.EAGAIN),
+			errors.Is(err, unix.EALREADY):
+			// The last after a signal.
 			return nil
 		default:
 			return fmt.Errorf("%s should have been silent: %w", to, err)

@@ -35,10 +35,18 @@ func containerRows() (rows []row) {
 		limit   float64
 	}{{"crun", 0.15}, {"runc", 0.4}} {
 		onRunc := on.runtime == "runc"
-		add("one pod to ready, on "+on.runtime+": time", "ms", on.limit, onRunc, func(c podCosts) float64 { return c.oneTime })
-		add("one pod to ready, on "+on.runtime+": CPU", "ms", on.limit, onRunc, func(c podCosts) float64 { return c.oneCPU })
-		add("50 pods to ready, on "+on.runtime+": time", "ms", on.limit, onRunc, func(c podCosts) float64 { return c.manyTime })
-		add("50 pods to ready, on "+on.runtime+": CPU", "ms", on.limit, onRunc, func(c podCosts) float64 { return c.manyCPU })
+		add("one pod to ready, on "+on.runtime+": time", "ms", on.limit, onRunc, func(c podCosts) float64 {
+			return c.oneTime
+		})
+		add("one pod to ready, on "+on.runtime+": CPU", "ms", on.limit, onRunc, func(c podCosts) float64 {
+			return c.oneCPU
+		})
+		add("50 pods to ready, on "+on.runtime+": time", "ms", on.limit, onRunc, func(c podCosts) float64 {
+			return c.manyTime
+		})
+		add("50 pods to ready, on "+on.runtime+": CPU", "ms", on.limit, onRunc, func(c podCosts) float64 {
+			return c.manyCPU
+		})
 	}
 	add("an idle node with its control plane: RSS", "MB", 0.15, false, func(c podCosts) float64 { return c.idleRSS })
 	add("each of 50 pods, without its program: PSS", "MB", 0.15, false, func(c podCosts) float64 { return c.podPSS })
@@ -46,10 +54,28 @@ func containerRows() (rows []row) {
 
 	pulls := &sharedRounds[pullRound]{measure: measurePulls}
 	return append(rows,
-		row{area: "container", work: "pull and unpack four layers with gzip: CPU", unit: "s", peer: containerd, target: ratioAtMost(1),
-			both: pulls.both(func(r pullRound) (float64, float64) { return r.ours.cpu, r.theirs.cpu })},
-		row{area: "container", work: "pull and unpack four layers with gzip: time", unit: "s", peer: containerd, target: ratioAtMost(1),
-			both: pulls.both(func(r pullRound) (float64, float64) { return r.ours.time, r.theirs.time })},
-		row{area: "container", work: "five nodes pull one image: bytes from the origin", unit: "MB", peer: "the image's size", target: ratioAtMost(1.2),
-			both: measureSharedPull})
+		row{
+			area:   "container",
+			work:   "pull and unpack four layers with gzip: CPU",
+			unit:   "s",
+			peer:   containerd,
+			target: ratioAtMost(1),
+			both:   pulls.both(func(r pullRound) (float64, float64) { return r.ours.cpu, r.theirs.cpu }),
+		},
+		row{
+			area:   "container",
+			work:   "pull and unpack four layers with gzip: time",
+			unit:   "s",
+			peer:   containerd,
+			target: ratioAtMost(1),
+			both:   pulls.both(func(r pullRound) (float64, float64) { return r.ours.time, r.theirs.time }),
+		},
+		row{
+			area:   "container",
+			work:   "five nodes pull one image: bytes from the origin",
+			unit:   "MB",
+			peer:   "the image's size",
+			target: ratioAtMost(1.2),
+			both:   measureSharedPull,
+		})
 }

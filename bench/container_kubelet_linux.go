@@ -23,7 +23,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// kubeFiles leave the defaults, but for what a machine without systemd, iptables and a way out needs. $DIR and $PEERS are replaced.
+// kubeFiles leave the defaults, but for what a machine without systemd, iptables and a way out needs. $DIR and $PEERS
+// are replaced.
 var kubeFiles = map[string]string{
 	"net.d/pods.conflist": `{"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": {"type": "host-local", "subnet": "10.244.0.0/24"}}]}`,
 	"containerd.toml": `version = 2
@@ -46,8 +47,8 @@ cni = { bin_dir = "$PEERS/containerd/usr/lib/cni", conf_dir = "$DIR/net.d" }`,
 const kubePodManifest = `{"metadata": {"name": %q}, "spec": {"automountServiceAccountToken": false, "containers": [
 	{"name": "main", "image": %q, "command": [%q, "-f"], "securityContext": {"seccompProfile": {"type": "RuntimeDefault"}}}]}}`
 
-// kubernetes is etcd, the three programs of the control plane, kubelet and containerd. In its favour, it has neither kube-proxy nor
-// DNS, which our node includes. In ours, its API has TLS.
+// kubernetes is etcd, the three programs of the control plane, kubelet and containerd. In its favour, it has neither
+// kube-proxy nor DNS, which our node includes. In ours, its API has TLS.
 type kubernetes struct {
 	*podMachine
 	peers  string
@@ -58,7 +59,8 @@ type kubernetes struct {
 
 func prepareKubernetes(ctx context.Context, m *podMachine) (_ *kubernetes, err error) {
 	k := &kubernetes{podMachine: m, token: "bench", api: &http.Transport{
-		DialContext: m.net.DialContext, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, // it makes its own certificate
+		// It makes its own certificate.
+		DialContext: m.net.DialContext, TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
 		MaxIdleConnsPerHost: 256,
 	}}
 	context.AfterFunc(ctx, k.api.CloseIdleConnections)
@@ -77,7 +79,11 @@ func startKubernetes(ctx context.Context, m *podMachine) (startPodsFunc, error) 
 	if err != nil {
 		return nil, err
 	}
-	for _, program := range []string{k.peers + "/kubernetes/bin/kubelet", k.peers + "/containerd/usr/lib/cni/ptp", "runc"} {
+	for _, program := range []string{
+		k.peers + "/kubernetes/bin/kubelet",
+		k.peers + "/containerd/usr/lib/cni/ptp",
+		"runc",
+	} {
 		if _, err := exec.LookPath(program); err != nil {
 			return nil, fmt.Errorf("%w: %w", errNoPeer, err)
 		}
@@ -96,7 +102,8 @@ func (k *kubernetes) watchPods(ctx context.Context, image string) (startPodsFunc
 	ready := make(chan error)
 	go func() { tell(ctx, ready, followKubePods(ctx, events, ready)) }()
 	return startPodsBy(ready, func(ctx context.Context, name string) error {
-		_, err := k.fetch(ctx, "POST", "api/v1/namespaces/default/pods", fmt.Sprintf(kubePodManifest, name, image, podProgram))
+		_, err := k.fetch(ctx, "POST",
+			"api/v1/namespaces/default/pods", fmt.Sprintf(kubePodManifest, name, image, podProgram))
 		return err
 	}), nil
 }
@@ -106,7 +113,8 @@ func (k *kubernetes) writeFiles() error {
 	if err != nil {
 		return err
 	}
-	err = os.WriteFile(k.dir+"/accounts.key", pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(signer)}), 0o600)
+	err = os.WriteFile(k.dir+"/accounts.key",
+		pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(signer)}), 0o600)
 	for _, dir := range []string{"net.d", "lib", "log"} {
 		err = errors.Join(err, os.Mkdir(filepath.Join(k.dir, dir), 0o700))
 	}
@@ -124,12 +132,14 @@ const (
 )
 
 func (k *kubernetes) startAPIServer(ctx context.Context, flags string) error {
-	if _, err := k.Run("sh", "-c", `mount --bind "$0/lib" /var/lib && mount --bind "$0/log" /var/log`, k.dir); err != nil {
+	if _, err := k.Run("sh", "-c", `mount --bind "$0/lib" /var/lib && mount --bind "$0/log" /var/log`,
+		k.dir); err != nil {
 		return err
 	}
 	err := k.startAll(
 		"etcd --data-dir /var/lib/etcd",
-		"kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address 127.0.0.1 --advertise-address "+boxAddr+" --cert-dir certs --token-auth-file tokens"+
+		"kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address 127.0.0.1 --advertise-address "+boxAddr+
+			" --cert-dir certs --token-auth-file tokens"+
 			" --service-account-key-file accounts.key --service-account-signing-key-file accounts.key --service-account-issuer https://box"+
 			" --service-cluster-ip-range 10.96.0.0/16"+flags)
 	if err != nil {
@@ -153,7 +163,8 @@ func (k *kubernetes) boot(ctx context.Context) error {
 		return err
 	}
 	err := k.await(ctx, "containerd", func() error {
-		_, err := k.Run(k.peers+"/containerd/usr/bin/ctr", "--namespace", "k8s.io", "images", "import", k.dir+"/image.tar")
+		_, err := k.Run(k.peers+"/containerd/usr/bin/ctr", "--namespace", "k8s.io", "images",
+			"import", k.dir+"/image.tar")
 		return err
 	})
 	if err != nil {
@@ -177,7 +188,10 @@ func (k *kubernetes) boot(ctx context.Context) error {
 func (k *kubernetes) startAll(commands ...string) error {
 	for _, command := range commands {
 		cmd := exec.Command("sh", "-c", "exec "+command+" >log/"+filepath.Base(strings.Fields(command)[0])+" 2>&1")
-		cmd.Dir, cmd.Env = k.dir, []string{fmt.Sprintf("PATH=%s/kubernetes/bin:%[1]s/containerd/usr/bin:%s", k.peers, os.Getenv("PATH"))}
+		cmd.Dir = k.dir
+		cmd.Env = []string{
+			fmt.Sprintf("PATH=%s/kubernetes/bin:%[1]s/containerd/usr/bin:%s", k.peers, os.Getenv("PATH")),
+		}
 		if _, err := k.Start(cmd); err != nil {
 			return err
 		}
@@ -202,7 +216,11 @@ func (k *kubernetes) call(ctx context.Context, method, path, body string) (io.Re
 	if err != nil {
 		return nil, err
 	}
-	request.Header = http.Header{"Authorization": {"Bearer " + k.token}, "Content-Type": {"application/json"}, "Accept": {cmp.Or(k.accept, "*/*")}}
+	request.Header = http.Header{
+		"Authorization": {"Bearer " + k.token},
+		"Content-Type":  {"application/json"},
+		"Accept":        {cmp.Or(k.accept, "*/*")},
+	}
 	if method == "PATCH" {
 		request.Header.Set("Content-Type", "application/strategic-merge-patch+json") // as a kubelet's
 	}
@@ -243,7 +261,8 @@ func followKubePods(ctx context.Context, events io.ReadCloser, ready chan<- erro
 		if err := decoder.Decode(&event); err != nil {
 			return err
 		}
-		if pod := event.Object; !seen[pod.Metadata.Name] && slices.Contains(pod.Status.Conditions, condition{"Ready", "True"}) {
+		pod := event.Object
+		if !seen[pod.Metadata.Name] && slices.Contains(pod.Status.Conditions, condition{"Ready", "True"}) {
 			seen[pod.Metadata.Name] = true
 			tell(ctx, ready, nil)
 		}

@@ -52,7 +52,8 @@ func openPodMachine() (m *podMachine, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errUnjudged, err)
 	}
-	if err := errors.Join(netns.Veth(m.net, "eth0", m.net, "cable"), m.net.AddAddr("eth0", netip.MustParsePrefix(boxAddr+"/24"))); err != nil {
+	if err := errors.Join(netns.Veth(m.net, "eth0", m.net, "cable"),
+		m.net.AddAddr("eth0", netip.MustParsePrefix(boxAddr+"/24"))); err != nil {
 		return nil, errors.Join(err, m.net.Close())
 	}
 	m.Box, err = box.Open("box", m.net)
@@ -80,7 +81,9 @@ func measurePods(ctx context.Context) (r podRound, err error) {
 	return r, prefixError("ours", err)
 }
 
-func measurePodMachine(ctx context.Context, boot func(context.Context, *podMachine) (startPodsFunc, error)) (c podCosts, err error) {
+func measurePodMachine(
+	ctx context.Context, boot func(context.Context, *podMachine) (startPodsFunc, error),
+) (c podCosts, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
 	m, err := openPodMachine()
@@ -179,9 +182,15 @@ func writePodImage(path string) error {
 		err = errors.Join(err, w.AddFS(files), w.Close())
 		return out.Bytes()
 	}
-	layer := pack(fstest.MapFS{"bin/busybox": {Data: busybox, Mode: 0o755}, "bin/" + podProgram: {Data: []byte("busybox"), Mode: os.ModeSymlink | 0o777}})
+	layer := pack(fstest.MapFS{
+		"bin/busybox":       {Data: busybox, Mode: 0o755},
+		"bin/" + podProgram: {Data: []byte("busybox"), Mode: os.ModeSymlink | 0o777},
+	})
 	archive := pack(fstest.MapFS{
-		"layer.tar": {Data: layer}, "manifest.json": {Data: fmt.Appendf(nil, `[{"Config": "config.json", "RepoTags": [%q], "Layers": ["layer.tar"]}]`, podImage)},
+		"layer.tar": {Data: layer},
+		"manifest.json": {
+			Data: fmt.Appendf(nil, `[{"Config": "config.json", "RepoTags": [%q], "Layers": ["layer.tar"]}]`, podImage),
+		},
 		"config.json": {Data: fmt.Appendf(nil, `{"os": "linux", "architecture": %q, "config": {"Env": ["PATH=/bin"], "Cmd": ["busybox", "sleep", "1000000"]},
 			"rootfs": {"type": "layers", "diff_ids": ["sha256:%x"]}}`, runtime.GOARCH, sha256.Sum256(layer))},
 	})
@@ -228,7 +237,10 @@ func startOurNode(ociRuntime string) func(context.Context, *podMachine) (startPo
 			}
 		}()
 		return startPodsBy(ready, func(ctx context.Context, name string) error {
-			_, err := c.Pods.Put(ctx, "default/"+name, workload.Pod{Image: podImage, Command: []string{podProgram, "-f"}})
+			_, err := c.Pods.Put(ctx, "default/"+name, workload.Pod{
+				Image:   podImage,
+				Command: []string{podProgram, "-f"},
+			})
 			return err
 		}), nil
 	}

@@ -31,8 +31,8 @@ const (
 	manifestType = "application/vnd.oci.image.manifest.v1+json"
 )
 
-// pullImage has the image's blobs by digest, and its manifest also under its tag. Its layers are parts of the Go installation: many
-// small files, and a few programs.
+// pullImage has the image's blobs by digest, and its manifest also under its tag. Its layers are parts of the Go
+// installation: many small files, and a few programs.
 var pullImage = sync.OnceValues(func() (map[string][]byte, error) {
 	root, err := exec.Command("go", "env", "GOROOT").Output()
 	if err != nil {
@@ -49,13 +49,16 @@ var pullImage = sync.OnceValues(func() (map[string][]byte, error) {
 		var packed bytes.Buffer
 		packer, diffID := gzip.NewWriter(&packed), sha256.New()
 		entries := tar.NewWriter(io.MultiWriter(packer, diffID))
-		if err := errors.Join(entries.AddFS(os.DirFS(filepath.Join(string(bytes.TrimSpace(root)), dir))), entries.Close(), packer.Close()); err != nil {
+		err := errors.Join(entries.AddFS(os.DirFS(filepath.Join(string(bytes.TrimSpace(root)), dir))), entries.Close(),
+			packer.Close())
+		if err != nil {
 			return nil, err
 		}
 		layers = append(layers, describe("application/vnd.oci.image.layer.v1.tar+gzip", packed.Bytes()))
 		diffIDs = append(diffIDs, fmt.Sprintf(`"sha256:%x"`, diffID.Sum(nil)))
 	}
-	config := fmt.Appendf(nil, `{"os": "linux", "architecture": %q, "rootfs": {"type": "layers", "diff_ids": [%s]}}`, runtime.GOARCH, strings.Join(diffIDs, ","))
+	config := fmt.Appendf(nil, `{"os": "linux", "architecture": %q, "rootfs": {"type": "layers", "diff_ids": [%s]}}`,
+		runtime.GOARCH, strings.Join(diffIDs, ","))
 	files["1"] = fmt.Appendf(nil, `{"schemaVersion": 2, "mediaType": %q, "config": %s, "layers": [%s]}`,
 		manifestType, describe("application/vnd.oci.image.config.v1+json", config), strings.Join(layers, ","))
 	describe(manifestType, files["1"])
@@ -137,8 +140,8 @@ func measureSharedPull(ctx context.Context) (sent, size float64, err error) {
 
 // measurePulls lets each pull into an empty directory on disk, from a registry on loopback whose CPU does not count.
 //
-// In the peer's favour: it does not sync the unpacked files, and its start does not count, while ours does. In ours: ctr fetches the
-// blobs and passes them to containerd, which under kubelet would fetch them itself.
+// In the peer's favour: it does not sync the unpacked files, and its start does not count, while ours does. In ours:
+// ctr fetches the blobs and passes them to containerd, which under kubelet would fetch them itself.
 func measurePulls(ctx context.Context) (r pullRound, err error) {
 	bin, err := filepath.Abs(peerPath("containerd/usr/bin"))
 	if _, missing := os.Stat(bin); err != nil || missing != nil {
@@ -183,12 +186,14 @@ func timePull(ns *netns.NS, cmd *exec.Cmd) (pullCost, string, error) {
 }
 
 func pullWithContainerd(ctx context.Context, ns *netns.NS, bin, dir string) (pullCost, error) {
-	config := fmt.Sprintf("version = 2\nroot = %q\nstate = %q\ngrpc.address = %q\n", dir+"/root", dir+"/state", dir+"/socket") +
+	config := fmt.Sprintf("version = 2\nroot = %q\nstate = %q\ngrpc.address = %q\n",
+		dir+"/root", dir+"/state", dir+"/socket") +
 		`disabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]`
 	if err := os.WriteFile(dir+"/config.toml", []byte(config), 0o600); err != nil {
 		return pullCost{}, err
 	}
-	daemon := exec.CommandContext(ctx, "sh", "-c", `mount -t tmpfs none /run && exec "$0" --config "$1"`, bin+"/containerd", dir+"/config.toml")
+	daemon := exec.CommandContext(ctx, "sh", "-c", `mount -t tmpfs none /run && exec "$0" --config "$1"`,
+		bin+"/containerd", dir+"/config.toml")
 	daemon.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
 	if err := ns.Do(daemon.Start); err != nil {
 		return pullCost{}, err

@@ -24,8 +24,8 @@ const (
 	dnsTurn     = 100 * time.Millisecond
 )
 
-// dnsKinds are the query workloads: the number of names, their format (with service and namespace), and the expected start
-// of the response.
+// dnsKinds are the query workloads: the number of names, their format (with service and namespace), and the expected
+// start of the response.
 var dnsKinds = []struct {
 	name, form     string
 	names          int
@@ -48,7 +48,9 @@ var ofServices = []string{"ours", "raw", "miekg", "knot", "coredns"}
 func dnsRows() []row {
 	var all []row
 	for i, kind := range dnsKinds {
-		r := sharedRounds[map[string]float64]{measure: func(ctx context.Context) (map[string]float64, error) { return dnsRound(ctx, i) }}
+		r := sharedRounds[map[string]float64]{measure: func(ctx context.Context) (map[string]float64, error) {
+			return dnsRound(ctx, i)
+		}}
 		work := kind.name + ", with access list and rate limit: processor time a question"
 		beside := func(peer, name string, most float64) {
 			if !slices.Contains(kind.servers, peer) {
@@ -73,8 +75,14 @@ func dnsRows() []row {
 			beside("coredns", "CoreDNS 1.15.0, kubernetes", 1/4.5)
 		}
 	}
-	all = append(all, row{area: "dns", work: dnsKinds[0].name + ": allocations a question", unit: "allocations", peer: "miekg/dns server 1.1.73",
-		target: figureAtMost(0.01), both: dnsAllocations}) // none; the runtime makes some by itself
+	all = append(all, row{
+		area:   "dns",
+		work:   dnsKinds[0].name + ": allocations a question",
+		unit:   "allocations",
+		peer:   "miekg/dns server 1.1.73",
+		target: figureAtMost(0.01),
+		both:   dnsAllocations,
+	}) // none; the runtime makes some by itself
 	return slices.Concat(all, overloadRows(), zoneRows())
 }
 
@@ -114,10 +122,22 @@ type overloadResult struct {
 func overloadRows() []row {
 	r := sharedRounds[overloadResult]{measure: dnsFlood}
 	return []row{
-		{area: "dns", work: "asked three times as much as it can answer: answers", unit: "answers/s", peer: "as many as it can, each asked for when one has come", target: ratioAtLeast(0.9),
-			both: r.both(func(f overloadResult) (float64, float64) { return f.answers, f.most })},
-		{area: "dns", work: "asked three times as much as it can answer: growth of memory", unit: "MB", peer: "resident before", target: figureAtMost(5),
-			both: r.both(func(f overloadResult) (float64, float64) { return f.after - f.before, f.before })},
+		{
+			area:   "dns",
+			work:   "asked three times as much as it can answer: answers",
+			unit:   "answers/s",
+			peer:   "as many as it can, each asked for when one has come",
+			target: ratioAtLeast(0.9),
+			both:   r.both(func(f overloadResult) (float64, float64) { return f.answers, f.most }),
+		},
+		{
+			area:   "dns",
+			work:   "asked three times as much as it can answer: growth of memory",
+			unit:   "MB",
+			peer:   "resident before",
+			target: figureAtMost(5),
+			both:   r.both(func(f overloadResult) (float64, float64) { return f.after - f.before, f.before }),
+		},
 	}
 }
 
@@ -221,8 +241,11 @@ func startDNS(ctx context.Context, path, name, upstream string, length int) (*dn
 	return &dnsServer{pid: t.cmd.Process.Pid, addr: addr, cpu: t.runTurn, close: t.close}, nil
 }
 
-// measureQueryCost sends queries for one turn and returns the server's cost per response: microseconds of CPU time, or allocations.
-func (s *dnsServer) measureQueryCost(ctx context.Context, requests [][]byte, right func(reply []byte) bool) (float64, error) {
+// measureQueryCost sends queries for one turn and returns the server's cost per response: microseconds of CPU time, or
+// allocations.
+func (s *dnsServer) measureQueryCost(
+	ctx context.Context, requests [][]byte, right func(reply []byte) bool,
+) (float64, error) {
 	before, err := s.cpu()
 	if err != nil {
 		return 0, err
@@ -248,7 +271,9 @@ func (s *dnsServer) measureQueryCost(ctx context.Context, requests [][]byte, rig
 }
 
 // sendQueries keeps a window of queries in flight for one turn: each response triggers the next query.
-func sendQueries(ctx context.Context, addr netip.AddrPort, requests [][]byte, next int, right func([]byte) bool) (answers int, err error) {
+func sendQueries(
+	ctx context.Context, addr netip.AddrPort, requests [][]byte, next int, right func([]byte) bool,
+) (answers int, err error) {
 	sockets, err := udpbatch.Listen(ctx, "127.0.0.1:0", 1, 0)
 	if err != nil {
 		return 0, err

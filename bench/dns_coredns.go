@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// startCoreDNS starts CoreDNS, limited to one core. It serves either the services of a fake API server, or forwarded and
-// cached answers.
+// startCoreDNS starts CoreDNS, limited to one core. It serves either the services of a fake API server, or forwarded
+// and cached answers.
 func startCoreDNS(ctx context.Context, addr netip.AddrPort, upstream string) (*dnsServer, error) {
 	path, err := filepath.Abs(peerPath("coredns"))
 	if err != nil {
@@ -40,7 +40,8 @@ func startCoreDNS(ctx context.Context, addr netip.AddrPort, upstream string) (*d
 		plugins, closeAPI = fmt.Sprintf("kubernetes cluster.local {\nendpoint http://%s\n}", api.Addr()), srv.Close
 	}
 	corefile := filepath.Join(dir, "Corefile")
-	if err := os.WriteFile(corefile, fmt.Appendf(nil, ".:%d {\nbind %s\n%s\n}\n", addr.Port(), addr.Addr(), plugins), 0o600); err != nil {
+	err = os.WriteFile(corefile, fmt.Appendf(nil, ".:%d {\nbind %s\n%s\n}\n", addr.Port(), addr.Addr(), plugins), 0o600)
+	if err != nil {
 		return nil, errors.Join(err, closeAPI())
 	}
 	cmd := exec.CommandContext(ctx, path, "-conf", corefile)
@@ -50,9 +51,13 @@ func startCoreDNS(ctx context.Context, addr netip.AddrPort, upstream string) (*d
 	if err := cmd.Start(); err != nil {
 		return nil, errors.Join(err, closeAPI())
 	}
-	s := &dnsServer{addr: addr, cpu: func() (float64, error) { return processTime(cmd.Process.Pid) }, close: func() error {
-		return errors.Join(cmd.Process.Kill(), ignoreKilled(cmd.Wait()), closeAPI())
-	}}
+	s := &dnsServer{
+		addr: addr,
+		cpu:  func() (float64, error) { return processTime(cmd.Process.Pid) },
+		close: func() error {
+			return errors.Join(cmd.Process.Kill(), ignoreKilled(cmd.Wait()), closeAPI())
+		},
+	}
 	name := "s1.ns1.svc.cluster.local."
 	if upstream != "" {
 		name = "w1.n1.test."
@@ -71,7 +76,12 @@ func fakeKubeAPI() http.Handler {
 	}
 	lists := map[string]object{}
 	list := func(path, kind, version string, items []object) {
-		lists[path] = object{"kind": kind, "apiVersion": version, "metadata": object{"resourceVersion": "1"}, "items": items}
+		lists[path] = object{
+			"kind":       kind,
+			"apiVersion": version,
+			"metadata":   object{"resourceVersion": "1"},
+			"items":      items,
+		}
 	}
 	var namespaces, services []object
 	for i := range 100 {
@@ -79,9 +89,12 @@ func fakeKubeAPI() http.Handler {
 	}
 	for i := range dnsServices {
 		vips := []string{fmt.Sprintf("10.96.%d.%d", i>>8, i&255), fmt.Sprintf("fd00::%x", i)}
-		services = append(services, object{"metadata": meta(fmt.Sprint("ns", i%100), fmt.Sprint("s", i)), "spec": object{
-			"type": "ClusterIP", "clusterIP": vips[0], "clusterIPs": vips,
-			"ports": []object{{"name": "http", "protocol": "TCP", "port": 80}}}})
+		services = append(services, object{
+			"metadata": meta(fmt.Sprint("ns", i%100), fmt.Sprint("s", i)),
+			"spec": object{
+				"type": "ClusterIP", "clusterIP": vips[0], "clusterIPs": vips,
+				"ports": []object{{"name": "http", "protocol": "TCP", "port": 80}}},
+		})
 	}
 	list("/api/v1/namespaces", "NamespaceList", "v1", namespaces)
 	list("/api/v1/services", "ServiceList", "v1", services)
@@ -92,7 +105,13 @@ func fakeKubeAPI() http.Handler {
 		switch {
 		case r.URL.Query().Get("sendInitialEvents") == "true", !ok: // it lists instead
 			w.WriteHeader(http.StatusUnprocessableEntity)
-			answer = object{"kind": "Status", "apiVersion": "v1", "status": "Failure", "reason": "Invalid", "code": http.StatusUnprocessableEntity}
+			answer = object{
+				"kind":       "Status",
+				"apiVersion": "v1",
+				"status":     "Failure",
+				"reason":     "Invalid",
+				"code":       http.StatusUnprocessableEntity,
+			}
 		case r.URL.Query().Get("watch") != "":
 			w.(http.Flusher).Flush() //nolint:forcetypeassert // net/http's
 			<-r.Context().Done()

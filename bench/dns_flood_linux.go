@@ -93,7 +93,9 @@ func (s *dnsServer) sendAtRate(ctx context.Context, requests []byte, length int,
 		return 0, err
 	}
 	var refused error
-	err = raw.Control(func(fd uintptr) { refused = unix.SetsockoptInt(int(fd), unix.SOL_UDP, unix.UDP_SEGMENT, length) })
+	err = raw.Control(func(fd uintptr) {
+		refused = unix.SetsockoptInt(int(fd), unix.SOL_UDP, unix.UDP_SEGMENT, length)
+	})
 	if err := errors.Join(err, refused, conn.SetReadDeadline(time.Now().Add(floodTurn))); err != nil {
 		return 0, err
 	}
@@ -128,7 +130,8 @@ func (s *dnsServer) sendAtRate(ctx context.Context, requests []byte, length int,
 		return 0, err
 	}
 	if took := time.Since(from).Seconds(); float64(sent)/took < 0.9*rate {
-		return 0, fmt.Errorf("%w: this machine asks %.0f questions a second, not %.0f", errUnjudged, float64(sent)/took, rate)
+		return 0, fmt.Errorf("%w: this machine asks %.0f questions a second, not %.0f",
+			errUnjudged, float64(sent)/took, rate)
 	}
 	return float64(answers) / floodTurn.Seconds(), nil
 }

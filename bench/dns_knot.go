@@ -53,7 +53,8 @@ func startKnot(ctx context.Context, addr netip.AddrPort) (*dnsServer, error) {
 	zone.WriteString("$ORIGIN cluster.local.\n$TTL 5\n@ SOA ns.dns hostmaster 1 7200 1800 86400 5\n@ NS ns.dns\nns.dns A 127.0.0.1\n")
 	for i := range dnsServices {
 		name := fmt.Sprintf("s%d.ns%d.svc", i, i%100)
-		fmt.Fprintf(&zone, "%s A 10.96.%d.%d\n%[1]s AAAA fd00::%x\n_http._tcp.%[1]s SRV 0 100 80 %[1]s\n", name, i>>8, i&255, i)
+		fmt.Fprintf(&zone, "%s A 10.96.%d.%d\n%[1]s AAAA fd00::%x\n_http._tcp.%[1]s SRV 0 100 80 %[1]s\n",
+			name, i>>8, i&255, i)
 	}
 	config := filepath.Join(dir, "knot.conf")
 	if err := errors.Join(os.WriteFile(filepath.Join(dir, "names.zone"), []byte(zone.String()), 0o600),
@@ -71,9 +72,13 @@ func startKnot(ctx context.Context, addr netip.AddrPort) (*dnsServer, error) {
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	s := &dnsServer{addr: addr, cpu: func() (float64, error) { return processTime(cmd.Process.Pid) }, close: func() error {
-		return errors.Join(cmd.Process.Kill(), ignoreKilled(cmd.Wait()))
-	}}
+	s := &dnsServer{
+		addr: addr,
+		cpu:  func() (float64, error) { return processTime(cmd.Process.Pid) },
+		close: func() error {
+			return errors.Join(cmd.Process.Kill(), ignoreKilled(cmd.Wait()))
+		},
+	}
 	if err := waitForAnswer(ctx, addr, "s1.ns1.svc.cluster.local."); err != nil {
 		return nil, errors.Join(fmt.Errorf("%w: %s", err, wrong.String()), s.close())
 	}

@@ -20,10 +20,22 @@ func zoneRows() []row {
 	return []row{
 		{area: "dns", work: of + "live heap", unit: "MB", peer: "the services themselves", target: figureAtMost(64),
 			both: r.both(func(c zoneCost) (float64, float64) { return c.live, c.services })},
-		{area: "dns", work: of + "most heap while all is told again", unit: "MB", peer: "before", target: ratioAtMost(1.3),
-			both: r.both(func(c zoneCost) (float64, float64) { return c.peak, c.live })},
-		{area: "dns", work: of + "one endpoint changed", unit: "µs", peer: "all told again, a service", target: ratioAtMost(1.4),
-			both: r.both(func(c zoneCost) (float64, float64) { return c.change, c.again })},
+		{
+			area:   "dns",
+			work:   of + "most heap while all is told again",
+			unit:   "MB",
+			peer:   "before",
+			target: ratioAtMost(1.3),
+			both:   r.both(func(c zoneCost) (float64, float64) { return c.peak, c.live }),
+		},
+		{
+			area:   "dns",
+			work:   of + "one endpoint changed",
+			unit:   "µs",
+			peer:   "all told again, a service",
+			target: ratioAtMost(1.4),
+			both:   r.both(func(c zoneCost) (float64, float64) { return c.change, c.again }),
+		},
 	}
 }
 
@@ -31,7 +43,10 @@ func zoneRows() []row {
 type zoneCost struct{ services, live, peak, change, again float64 }
 
 func measureZone(ctx context.Context) (c zoneCost, err error) {
-	z, err := dns.NewZone(dns.ZoneConfig{Origin: "cluster.local.", Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}})
+	z, err := dns.NewZone(dns.ZoneConfig{
+		Origin:  "cluster.local.",
+		Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")},
+	})
 	if err != nil {
 		return c, err
 	}
@@ -82,8 +97,16 @@ func headlessService(i, endpoints int) clusterparts.Service {
 	sl := &clusterparts.EndpointSlice{Ports: []clusterparts.EndpointPort{{Name: "http", Port: 80}}}
 	for j := range endpoints {
 		sl.Endpoints = append(sl.Endpoints, clusterparts.Endpoint{
-			Addr: netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), byte(j)}), Hostname: fmt.Sprint("pod-", j), Zone: "a", Ready: true,
+			Addr:     netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), byte(j)}),
+			Hostname: fmt.Sprint("pod-", j),
+			Zone:     "a",
+			Ready:    true,
 		})
 	}
-	return clusterparts.Service{Namespace: fmt.Sprint("ns", i%100), Name: fmt.Sprint("s", i), Headless: true, Slices: []*clusterparts.EndpointSlice{sl}}
+	return clusterparts.Service{
+		Namespace: fmt.Sprint("ns", i%100),
+		Name:      fmt.Sprint("s", i),
+		Headless:  true,
+		Slices:    []*clusterparts.EndpointSlice{sl},
+	}
 }

@@ -67,7 +67,8 @@ func describeMachine() string {
 	if out, err := exec.Command("uname", "-sr").Output(); err == nil {
 		kernel = strings.TrimSpace(string(out))
 	}
-	return fmt.Sprintf("%s/%s, %d cores%s, %s, %s", runtime.GOOS, runtime.GOARCH, runtime.NumCPU(), cpuModel(), kernel, runtime.Version())
+	return fmt.Sprintf("%s/%s, %d cores%s, %s, %s",
+		runtime.GOOS, runtime.GOARCH, runtime.NumCPU(), cpuModel(), kernel, runtime.Version())
 }
 
 // cpuModel returns " of " and the CPU model, or "" if it is unknown.

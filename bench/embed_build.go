@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// The least that a program can do with each package. Package loop has few dependencies and no generic types to speak of, so
-// its program shows what any build costs.
+// The least that a program can do with each package. Package loop has few dependencies and no generic types to speak
+// of, so its program shows what any build costs.
 const (
 	clusterProgram = `package main
 
@@ -74,7 +74,8 @@ func (m userModule) build(ctx context.Context, source string, flags ...string) (
 	return m.runGo(ctx, append([]string{"build", "-trimpath", "-o", m.binary()}, flags...)...)
 }
 
-// measureRebuild returns the seconds of CPU that go build takes after an edit of source, with all imports in the build cache.
+// measureRebuild returns the seconds of CPU that go build takes after an edit of source, with all imports in the build
+// cache.
 func measureRebuild(source string) measureFunc {
 	var m userModule
 	return func(ctx context.Context) (_ float64, err error) {

@@ -12,7 +12,8 @@ func TestReadmeProgram(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := parser.ParseFile(token.NewFileSet(), "main.go", source, 0); err != nil || !strings.Contains(source, `clusterparts/cluster"`) {
+	if _, err := parser.ParseFile(token.NewFileSet(), "main.go", source, 0); err != nil ||
+		!strings.Contains(source, `clusterparts/cluster"`) {
 		t.Errorf("not a program that uses cluster (%v):\n%s", err, source)
 	}
 }
@@ -22,7 +23,8 @@ func TestMeasureRebuild(t *testing.T) {
 	if cpu, err := measureRebuild("package main\n\nfunc main() {}\n")(t.Context()); err != nil || cpu <= 0 {
 		t.Errorf("%v s, %v", cpu, err)
 	}
-	if _, err := measureRebuild("package main\n\nfunc main() { missing() }\n")(t.Context()); err == nil || !strings.Contains(err.Error(), "missing") {
+	_, err := measureRebuild("package main\n\nfunc main() { missing() }\n")(t.Context())
+	if err == nil || !strings.Contains(err.Error(), "missing") {
 		t.Errorf("a program that does not compile: %v", err)
 	}
 }

@@ -8,32 +8,44 @@ import (
 	"strings"
 )
 
-// fleetSettings has the sizes of the area fleet. A row appends its own to its description, so a record always says them.
+// fleetSettings has the sizes of the area fleet. A row appends its own to its description, so a record always says
+// them.
 type fleetSettings struct {
 	workers, agents, middleWorkers, mostPods, peerNodes, peerPods int
 	flags, profiles                                               string // for benchfleet
 }
 
 var (
-	fullFleet  = fleetSettings{workers: 10_000, middleWorkers: 1000, mostPods: 1_000_000, peerNodes: 1000, peerPods: 10_000}
+	fullFleet = fleetSettings{
+		workers:       10_000,
+		middleWorkers: 1000,
+		mostPods:      1_000_000,
+		peerNodes:     1000,
+		peerPods:      10_000,
+	}
 	quickFleet = fleetSettings{workers: 1000, middleWorkers: 300, mostPods: 100_000, peerNodes: 100, peerPods: 1000}
 )
 
 // defineFleetFlags returns what gives the settings once the flags are parsed.
 func defineFleetFlags() func(quick bool) fleetSettings {
-	workers := flag.Int("fleet-workers", 0, "workers of the largest cluster, each with 30 pods (default 10000, with -quick 1000)")
-	agents := flag.Int("fleet-agents", 0, "the most workers with the real agent, at least 20, if memory is short; the others are pretended (default all)")
+	workers := flag.Int("fleet-workers", 0,
+		"workers of the largest cluster, each with 30 pods (default 10000, with -quick 1000)")
+	agents := flag.Int("fleet-agents", 0,
+		"the most workers with the real agent, at least 20, if memory is short; the others are pretended (default all)")
 	mostPods := flag.Int("fleet-pods", 0, "pods on one server, 100 a worker (default 1000000, with -quick 100000)")
-	peerNodes := flag.Int("fleet-peer-nodes", 0, "nodes in the comparison with Kubernetes (default 1000, with -quick 100)")
+	peerNodes := flag.Int("fleet-peer-nodes", 0,
+		"nodes in the comparison with Kubernetes (default 1000, with -quick 100)")
 	peerPods := flag.Int("fleet-peer-pods", 0, "pods in that comparison (default 10 a node)")
 	flags := flag.String("fleet-flags", "", "more `flags` for cluster/internal/benchfleet, such as '-limit 10m'")
-	profiles := flag.String("fleet-profiles", "", "keep the logs and the CPU and heap profiles of servers and workers in this `directory`")
+	profiles := flag.String("fleet-profiles", "",
+		"keep the logs and the CPU and heap profiles of servers and workers in this `directory`")
 	return func(quick bool) fleetSettings {
 		s := fullFleet
 		if quick {
 			s = quickFleet
 		}
-		s.workers, s.mostPods, s.peerNodes = cmp.Or(*workers, s.workers), cmp.Or(*mostPods, s.mostPods), cmp.Or(*peerNodes, s.peerNodes)
+		s.workers, s.mostPods, s.peerNodes =
+			cmp.Or(*workers, s.workers), cmp.Or(*mostPods, s.mostPods), cmp.Or(*peerNodes, s.peerNodes)
 		s.peerPods, s.flags, s.profiles = cmp.Or(*peerPods, 10*s.peerNodes), *flags, *profiles
 		if *agents != 0 {
 			s.agents = max(*agents, 20)
@@ -57,12 +69,30 @@ func newFleetArea(s fleetSettings) *fleetArea {
 		return fleetRun{fleetSize: size, flags: strings.Fields(s.flags), profiles: s.profiles}
 	}
 	withAgents := func(workers int) fleetRun {
-		return run(fleetSize{Servers: 3, Workers: workers, Pods: 30 * workers, Replicas: 10, Pretended: max(0, workers-cmp.Or(s.agents, workers))})
+		return run(fleetSize{
+			Servers:   3,
+			Workers:   workers,
+			Pods:      30 * workers,
+			Replicas:  10,
+			Pretended: max(0, workers-cmp.Or(s.agents, workers)),
+		})
 	}
 	return &fleetArea{
 		small: withAgents(100), middle: withAgents(s.middleWorkers), large: withAgents(s.workers),
-		crowded:  run(fleetSize{Servers: 1, Workers: s.mostPods / 100, Pods: s.mostPods, Replicas: 100, Pretended: s.mostPods / 100}),
-		compared: run(fleetSize{Servers: 1, Workers: s.peerNodes, Pods: s.peerPods, Replicas: 10, Pretended: s.peerNodes}),
+		crowded: run(fleetSize{
+			Servers:   1,
+			Workers:   s.mostPods / 100,
+			Pods:      s.mostPods,
+			Replicas:  100,
+			Pretended: s.mostPods / 100,
+		}),
+		compared: run(fleetSize{
+			Servers:   1,
+			Workers:   s.peerNodes,
+			Pods:      s.peerPods,
+			Replicas:  10,
+			Pretended: s.peerNodes,
+		}),
 	}
 }
 
@@ -102,20 +132,26 @@ const (
 func (a *fleetArea) rows() []row {
 	large := func(step, name string) fleetFigure { return fleetFigure{&a.large, step, name, 1} }
 	againstSmall := func(r *fleetRun, work, unit string, limit float64, step, name string, scale float64) row {
-		return fleetRow(work, unit, hundredWorkers, ratioAtMost(limit), fleetFigure{r, step, name, scale}, fleetFigure{&a.small, step, name, scale})
+		return fleetRow(work, unit, hundredWorkers, ratioAtMost(limit), fleetFigure{r, step, name, scale},
+			fleetFigure{&a.small, step, name, scale})
 	}
 	costs := func(group string, r *fleetRun) []row {
 		return []row{
-			againstSmall(r, group+": the servers' CPU for a pod, from Put to ready", "ms", 1.5, "fill", "serversCPUMillisPerPod", 1),
-			againstSmall(r, group+": a worker with data planes and 30 pods, live memory", "KB", 2, "cost", "workerBytes", 1e-3),
-			againstSmall(r, group+": that worker receives, while 2 % of all pods come and go elsewhere", "B/s", 2, "cost", "receivedBytesPerSecond", 1),
+			againstSmall(r, group+": the servers' CPU for a pod, from Put to ready", "ms", 1.5, "fill",
+				"serversCPUMillisPerPod", 1),
+			againstSmall(r, group+": a worker with data planes and 30 pods, live memory", "KB", 2, "cost",
+				"workerBytes", 1e-3),
+			againstSmall(r, group+": that worker receives, while 2 % of all pods come and go elsewhere", "B/s", 2,
+				"cost", "receivedBytesPerSecond", 1),
 		}
 	}
 	harm := func(r *fleetRun, what, step string) row {
-		return fleetRow(what+", workers that count as down and pods that move", "harmed", "", figureAtMost(0), fleetFigure{r, step, "harmed", 1})
+		return fleetRow(what+", workers that count as down and pods that move", "harmed", "", figureAtMost(0),
+			fleetFigure{r, step, "harmed", 1})
 	}
 	deaths := func(group string, r *fleetRun) row {
-		return fleetRow(group+": a tenth of the workers die, until their pods are ready elsewhere", "s", "twice Failover", ratioAtMost(1),
+		return fleetRow(group+": a tenth of the workers die, until their pods are ready elsewhere", "s",
+			"twice Failover", ratioAtMost(1),
 			fleetFigure{r, "deaths", "seconds", 1}, fleetFigure{r, "deaths", "limitSeconds", 1})
 	}
 	againstKube := func(work, unit string, goal target, name string) row {
@@ -128,24 +164,39 @@ func (a *fleetArea) rows() []row {
 		}
 		return r
 	}
-	ready := fleetRow("largest: all workers join and all pods are ready", "s", "half an hour", ratioAtMost(1), large("fill", "seconds"))
+	ready := fleetRow("largest: all workers join and all pods are ready", "s", "half an hour",
+		ratioAtMost(1), large("fill", "seconds"))
 	ready.ours, ready.both = nil, func(ctx context.Context) (float64, float64, error) {
 		join, err1 := a.large.figure(ctx, "join", "seconds")
 		fill, err2 := a.large.figure(ctx, "fill", "seconds")
 		return join + fill, 1800, cmp.Or(err1, err2)
 	}
 	return slices.Concat([]row{ready}, costs("largest", &a.large), []row{
-		fleetRow("largest: the busiest server's CPU for a pod", "ms", "", target{}, large("fill", "busiestCPUMillisPerPod")),
-		fleetRow("largest: one worker stalls, starts of other pods that wait", "starts", "", figureAtMost(0), large("stall", "delayed")),
-		harm(&a.large, "largest: a server is killed", "kill-server"), harm(&a.large, "largest: the leader is killed", "kill-leader"),
-		harm(&a.large, "largest: all servers are killed and restart", "restart-servers"), deaths("largest", &a.large),
+		fleetRow("largest: the busiest server's CPU for a pod",
+			"ms", "", target{}, large("fill", "busiestCPUMillisPerPod")),
+		fleetRow("largest: one worker stalls, starts of other pods that wait",
+			"starts", "", figureAtMost(0), large("stall", "delayed")),
+		harm(&a.large, "largest: a server is killed", "kill-server"),
+		harm(&a.large, "largest: the leader is killed", "kill-leader"),
+		harm(&a.large, "largest: all servers are killed and restart", "restart-servers"),
+		deaths("largest", &a.large),
 	}, costs("middle", &a.middle), []row{
 		harm(&a.middle, "middle: all servers are killed and restart", "restart-servers"), deaths("middle", &a.middle),
-		fleetRow("crowded: the server's live memory for a pod", "KiB", "", figureAtMost(4), fleetFigure{&a.crowded, "fill", "serverBytesPerPod", 1.0 / 1024}),
+		fleetRow("crowded: the server's live memory for a pod", "KiB", "", figureAtMost(4), fleetFigure{
+			&a.crowded, "fill", "serverBytesPerPod", 1.0 / 1024,
+		}),
 		fleetRow("crowded: all pods are ready", "s", "", target{}, fleetFigure{&a.crowded, "fill", "seconds", 1}),
-		againstKube("compared: the servers' CPU for a pod, from Put to ready", "ms", ratioAtMost(0.05), "serversCPUMillisPerPod"),
+		againstKube("compared: the servers' CPU for a pod, from Put to ready",
+			"ms", ratioAtMost(0.05), "serversCPUMillisPerPod"),
 		againstKube("compared: pods that become ready", "pods/s", ratioAtLeast(20), "podsPerSecond"),
-		{area: "fleet", work: "restart: a server with 100,000 pods, until it is ready, median of 3", unit: "ms", peer: "its store alone", target: ratioAtMost(2),
-			once: true, both: measureRestartAgainstStore},
+		{
+			area:   "fleet",
+			work:   "restart: a server with 100,000 pods, until it is ready, median of 3",
+			unit:   "ms",
+			peer:   "its store alone",
+			target: ratioAtMost(2),
+			once:   true,
+			both:   measureRestartAgainstStore,
+		},
 	})
 }

@@ -30,9 +30,10 @@ const (
 	kubeReadyStatus = `{"status": {"phase": "Running", "podIP": %[1]q, "podIPs": [{"ip": %[1]q}], "conditions": [{"type": "Ready", "status": "True"}]}}`
 )
 
-// fillKubernetes gives the real control plane the work of benchfleet's step "fill". Its nodes are pretended by this process, whose CPU
-// does not count. In its favour, they share one watch, write each pod's status once and no events, and nobody is authorized; and the
-// clock stops at the last ready pod, whatever the controllers have left to do. In ours, they speak JSON and not protobuf.
+// fillKubernetes gives the real control plane the work of benchfleet's step "fill". Its nodes are pretended by this
+// process, whose CPU does not count. In its favour, they share one watch, write each pod's status once and no events,
+// and nobody is authorized; and the clock stops at the last ready pod, whatever the controllers have left to do. In
+// ours, they speak JSON and not protobuf.
 func fillKubernetes(ctx context.Context, size fleetSize) (_ fleetFigures, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 40*time.Minute)
 	defer cancel()
@@ -74,8 +75,12 @@ func fillKubernetes(ctx context.Context, size fleetSize) (_ fleetFigures, err er
 		return context.Cause(ctx)
 	})
 	rss, _, _ := m.readMemory()
-	log.Printf("Kubernetes: %d pods in %.1f s, with %.1f s of CPU; %.0f MB resident", ready.Load(), took/1000, cpu/1000, rss)
-	return fleetFigures{"serversCPUMillisPerPod": cpu / float64(size.Pods), "podsPerSecond": 1000 * float64(size.Pods) / took}, err
+	log.Printf("Kubernetes: %d pods in %.1f s, with %.1f s of CPU; %.0f MB resident",
+		ready.Load(), took/1000, cpu/1000, rss)
+	return fleetFigures{
+		"serversCPUMillisPerPod": cpu / float64(size.Pods),
+		"podsPerSecond":          1000 * float64(size.Pods) / took,
+	}, err
 }
 
 func forEachAtOnce(count int, f func(i int) error) error {
@@ -90,7 +95,8 @@ func forEachAtOnce(count int, f func(i int) error) error {
 func (k *kubernetes) createNodesAndNamespaces(ctx context.Context, size fleetSize, fail func(error)) error {
 	room, namespaces := size.Pods/size.Workers*4/3+2, (size.Pods/size.Replicas-1)/kubeSetsPerNamespace+1
 	err := forEachAtOnce(namespaces, func(i int) error {
-		if _, err := k.fetch(ctx, "POST", "api/v1/namespaces", fmt.Sprintf(`{"metadata": {"name": "team%d"}}`, i)); err != nil {
+		_, err := k.fetch(ctx, "POST", "api/v1/namespaces", fmt.Sprintf(`{"metadata": {"name": "team%d"}}`, i))
+		if err != nil {
 			return err
 		}
 		return k.await(ctx, "kube-controller-manager", func() error {
@@ -125,8 +131,10 @@ func (k *kubernetes) renewLease(ctx context.Context, node, nodes int) error {
 		Metadata struct{ ResourceVersion string }
 	}
 	for pause := period * time.Duration(node) / time.Duration(nodes); retry.Sleep(ctx, pause); pause = period {
-		body := fmt.Sprintf(kubeLease, node, lease.Metadata.ResourceVersion, time.Now().UTC().Format("2006-01-02T15:04:05.000000Z"))
-		answer, err := k.fetch(ctx, "PUT", fmt.Sprint("apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/w", node), body)
+		body := fmt.Sprintf(kubeLease, node, lease.Metadata.ResourceVersion,
+			time.Now().UTC().Format("2006-01-02T15:04:05.000000Z"))
+		answer, err := k.fetch(ctx,
+			"PUT", fmt.Sprint("apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/w", node), body)
 		if err != nil {
 			return err
 		}
@@ -141,7 +149,8 @@ func (k *kubernetes) createSets(ctx context.Context, size fleetSize) error {
 	return forEachAtOnce(size.Pods/size.Replicas, func(i int) error {
 		namespace := fmt.Sprint("namespaces/team", i/kubeSetsPerNamespace)
 		_, err1 := k.fetch(ctx, "POST", "api/v1/"+namespace+"/services", fmt.Sprintf(kubeService, i))
-		_, err2 := k.fetch(ctx, "POST", "apis/apps/v1/"+namespace+"/deployments", fmt.Sprintf(kubeDeployment, i, size.Replicas))
+		_, err2 := k.fetch(ctx, "POST", "apis/apps/v1/"+namespace+"/deployments",
+			fmt.Sprintf(kubeDeployment, i, size.Replicas))
 		return errors.Join(err1, err2)
 	})
 }
@@ -173,7 +182,8 @@ func (k *kubernetes) pretendToRunPods(ctx context.Context, ready *atomic.Int64, 
 
 // watchPlacedPods tells the path of each pod that has a node and is pending. It returns nil when the watch ends.
 func (k *kubernetes) watchPlacedPods(ctx context.Context, found func(path string)) error {
-	events, err := k.call(ctx, "GET", "api/v1/pods?watch=1&resourceVersion=0&fieldSelector=spec.nodeName!=,status.phase=Pending", "")
+	events, err := k.call(ctx, "GET",
+		"api/v1/pods?watch=1&resourceVersion=0&fieldSelector=spec.nodeName!=,status.phase=Pending", "")
 	if err != nil {
 		return err
 	}

@@ -79,20 +79,23 @@ func drawFleetPlot(points []fleetPoint) string {
 	drawLegendEntry(&b, 0, "3 servers and 30 pods a worker, by the number of workers")
 	for _, p := range slices.Backward(points) {
 		if p.Pretended > 0 && p.Pretended < p.Workers && p.Pods == 30*p.Workers {
-			fmt.Fprintf(&b, `<text x="%d" y="20">%s of the %s are pretended</text>`+"\n", plotLeft+2*panelWidth, formatThousands(p.Pretended), formatThousands(p.Workers))
+			fmt.Fprintf(&b, `<text x="%d" y="20">%s of the %s are pretended</text>`+"\n", plotLeft+2*panelWidth,
+				formatThousands(p.Pretended), formatThousands(p.Workers))
 			break
 		}
 	}
 	for i, panel := range fleetPanels {
 		panel.draw(&b, plotLeft+i%columns*panelWidth, plotTop+i/columns*panelHeight, points)
 	}
-	return wrapSVG("Costs and rates against the number of workers", columns*panelWidth, plotTop+len(fleetPanels)/columns*panelHeight-30, b.String())
+	return wrapSVG("Costs and rates against the number of workers",
+		columns*panelWidth, plotTop+len(fleetPanels)/columns*panelHeight-30, b.String())
 }
 
 func (p fleetPanel) draw(b *strings.Builder, left, top int, points []fleetPoint) {
 	byWorkers, most, fewest, widest := map[int]float64{}, 1e-3, 100.0, 10_000.0
 	for _, point := range points {
-		if figure, known := point.Steps[p.step][p.name]; known && point.Pretended < point.Workers && point.Pods == 30*point.Workers {
+		figure, known := point.Steps[p.step][p.name]
+		if known && point.Pretended < point.Workers && point.Pods == 30*point.Workers {
 			byWorkers[point.Workers], most = figure*p.scale, max(most, figure*p.scale)
 			fewest, widest = min(fewest, float64(point.Workers)), max(widest, float64(point.Workers))
 		}

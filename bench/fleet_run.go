@@ -31,7 +31,8 @@ func (s fleetSize) String() string {
 	} else if s.Pretended > 0 {
 		workers += " (" + formatThousands(s.Pretended) + " pretended)"
 	}
-	return fmt.Sprintf("%s, %s %s, %s pods, %s services", servers, formatThousands(s.Workers), workers, formatThousands(s.Pods), formatThousands(s.Pods/s.Replicas))
+	return fmt.Sprintf("%s, %s %s, %s pods, %s services",
+		servers, formatThousands(s.Workers), workers, formatThousands(s.Pods), formatThousands(s.Pods/s.Replicas))
 }
 
 type fleetFigures map[string]float64
@@ -42,7 +43,8 @@ type stepResult struct {
 	Figures     fleetFigures
 }
 
-// fleetRun is one run of benchfleet. The first row that needs it takes the steps of all chosen rows, so no two clusters exist at once.
+// fleetRun is one run of benchfleet. The first row that needs it takes the steps of all chosen rows, so no two clusters
+// exist at once.
 type fleetRun struct {
 	fleetSize
 	flags, steps []string
@@ -64,7 +66,8 @@ func (r *fleetRun) figure(ctx context.Context, step, name string) (float64, erro
 		return 0, cmp.Or(r.err, fmt.Errorf("the step %s has no figure %s", step, name))
 	}
 	if fill := r.results["fill"].Figures; fill["podsLeftOut"] > 0 {
-		return 0, fmt.Errorf("time or memory ran out after %s pods and %.0f s", formatThousands(r.Pods), fill["seconds"])
+		return 0, fmt.Errorf("time or memory ran out after %s pods and %.0f s",
+			formatThousands(r.Pods), fill["seconds"])
 	}
 	return figure, nil
 }
@@ -78,13 +81,18 @@ func (r *fleetRun) takeSteps(ctx context.Context) error {
 		return err
 	}
 	args := []string{
-		fmt.Sprint("-servers=", r.Servers), fmt.Sprint("-workers=", r.Workers), fmt.Sprint("-pods=", r.Pods), fmt.Sprint("-replicas=", r.Replicas), fmt.Sprint("-pretended=", r.Pretended),
+		fmt.Sprint("-servers=", r.Servers),
+		fmt.Sprint("-workers=", r.Workers),
+		fmt.Sprint("-pods=", r.Pods),
+		fmt.Sprint("-replicas=", r.Replicas),
+		fmt.Sprint("-pretended=", r.Pretended),
 	}
 	if r.profiles != "" {
 		args = append(args, "-profiles="+filepath.Join(r.profiles, fmt.Sprint(r.Workers, "-workers-", r.Pods, "-pods")))
 	}
 	cmd := exec.CommandContext(ctx, program, slices.Concat(r.flags, args, r.steps)...)
-	cmd.Stderr, cmd.Cancel = os.Stderr, func() error { return cmd.Process.Signal(os.Interrupt) } // so that it removes its directories
+	// So that it removes its directories.
+	cmd.Stderr, cmd.Cancel = os.Stderr, func() error { return cmd.Process.Signal(os.Interrupt) }
 	out, err := cmd.StdoutPipe()
 	if err = errors.Join(err, cmd.Start()); err != nil {
 		return err

@@ -19,11 +19,15 @@ func TestFleetTakesOnlyTheStepsOfTheChosenRows(t *testing.T) {
 	if !slices.Equal(a.large.steps, []string{"stall", "kill-leader"}) || a.small.steps != nil {
 		t.Fatalf("steps %v and %v", a.large.steps, a.small.steps)
 	}
-	a.large.results = map[string]stepResult{"stall": {Error: "broken", Figures: fleetFigures{"delayed": 0}}, "kill-leader": {Figures: fleetFigures{"harmed": 2}}}
+	a.large.results = map[string]stepResult{
+		"stall":       {Error: "broken", Figures: fleetFigures{"delayed": 0}},
+		"kill-leader": {Figures: fleetFigures{"harmed": 2}},
+	}
 	if got := chosen[0].runRounds(t.Context(), 7); got.Verdict != failed || !got.toRecord().isOf(chosen[0]) {
 		t.Errorf("a step with an error: %+v", got)
 	}
-	if got := chosen[1].runRounds(t.Context(), 7); got.Verdict != missed || got.Ours != 2 || !strings.Contains(got.Work, "1,000 workers, 30,000 pods") {
+	got := chosen[1].runRounds(t.Context(), 7)
+	if got.Verdict != missed || got.Ours != 2 || !strings.Contains(got.Work, "1,000 workers, 30,000 pods") {
 		t.Errorf("the step after it: %+v", got)
 	}
 }
@@ -41,7 +45,9 @@ func TestFleetPlotKeepsEarlierSizes(t *testing.T) {
 		}
 	}
 	points, err := readFleetPoints(docs)
-	if svg := drawFleetPlot(points); err != nil || xml.Unmarshal([]byte(svg), new(struct{})) != nil || !strings.Contains(svg, `points="560,62 760,122"`) {
+	svg := drawFleetPlot(points)
+	if err != nil || xml.Unmarshal([]byte(svg), new(struct{})) != nil ||
+		!strings.Contains(svg, `points="560,62 760,122"`) {
 		t.Errorf("%v\n%s", err, svg)
 	}
 }

@@ -3,8 +3,18 @@ package main
 import "testing"
 
 func TestFormatFigure(t *testing.T) {
-	for f, want := range map[float64]string{0: "0", 0.0123456: "0.0123", 1: "1", 12.34: "12.3", 123.4: "123", 1234: "1234",
-		12345: "12.3 k", 123456: "123 k", 999_900: "1 M", 1234567: "1.23 M"} {
+	for f, want := range map[float64]string{
+		0:         "0",
+		0.0123456: "0.0123",
+		1:         "1",
+		12.34:     "12.3",
+		123.4:     "123",
+		1234:      "1234",
+		12345:     "12.3 k",
+		123456:    "123 k",
+		999_900:   "1 M",
+		1234567:   "1.23 M",
+	} {
 		if got := formatFigure(f); got != want {
 			t.Errorf("formatFigure(%v) = %q, want %q", f, got, want)
 		}

@@ -34,7 +34,8 @@ type proxyFigures struct {
 	perSecond map[httpLoad]float64
 	peakMB    float64
 
-	// The p99 above that without a proxy, in microseconds, at half of the most that Caddy or the contender itself can serve.
+	// The p99 above that without a proxy, in microseconds, at half of the most that Caddy or the contender itself can
+	// serve.
 	addedAtCaddysHalf, addedAtOwnHalf float64
 }
 
@@ -79,8 +80,12 @@ func gatewayRows() []row {
 		compare(work, "requests/s", haproxyProxy, ratioAtLeast(0.3), perSecond)
 		// If this is missed, the rows above measure the load generator.
 		rows = append(rows, row{
-			area: "gateway", work: fmt.Sprint("the load generator has room: the fastest of the proxies, ", load), unit: "requests/s",
-			peer: noProxy, target: ratioAtMost(0.8), both: proxies.both(func(round proxyRound) (fastest, direct float64) {
+			area:   "gateway",
+			work:   fmt.Sprint("the load generator has room: the fastest of the proxies, ", load),
+			unit:   "requests/s",
+			peer:   noProxy,
+			target: ratioAtMost(0.8),
+			both: proxies.both(func(round proxyRound) (fastest, direct float64) {
 				for name, figures := range round {
 					if name != noProxy {
 						fastest = max(fastest, perSecond(figures))
@@ -90,27 +95,39 @@ func gatewayRows() []row {
 			}),
 		})
 	}
-	compare("peak resident memory under these loads", "MB", caddyProxy, ratioAtMost(0.4), func(f *proxyFigures) float64 { return f.peakMB })
+	compare("peak resident memory under these loads",
+		"MB", caddyProxy, ratioAtMost(0.4), func(f *proxyFigures) float64 { return f.peakMB })
 	compare("added latency, p99, both at half of the peer's highest rate", "µs", caddyProxy, ratioAtMost(0.7),
 		func(f *proxyFigures) float64 { return f.addedAtCaddysHalf })
 	compare("added latency, p99, each at half of its own highest rate", "µs", caddyProxy, ratioAtMost(0.7),
 		func(f *proxyFigures) float64 { return f.addedAtOwnHalf })
 
 	const large = "10,000 hosts × 10 routes: "
-	rows = append(rows, row{area: "gateway", work: large + "match, all in use in random order", unit: "ns", peer: "ours with 100 routes in use",
-		target: ratioAtMost(1.6), ours: medianOfTurns("match"), theirs: medianOfTurns("match-few")})
+	rows = append(rows, row{
+		area:   "gateway",
+		work:   large + "match, all in use in random order",
+		unit:   "ns",
+		peer:   "ours with 100 routes in use",
+		target: ratioAtMost(1.6),
+		ours:   medianOfTurns("match"),
+		theirs: medianOfTurns("match-few"),
+	})
 	alone(large+"allocations of a match", "allocations", figureAtMost(0), medianOfTurns("match-allocations"))
 	alone(large+"replace all routes, one core", "ms", target{}, medianOfTurns("reload"))
 	reloads := &sharedRounds[reloadLatency]{measure: measureReloadLatency}
 	rows = append(rows, row{
-		area: "gateway", work: large + "p99 while all are replaced, at half load on one core; no request may fail", unit: "µs",
-		peer: "ours without a reload", target: ratioAtMost(2),
-		both: reloads.both(func(l reloadLatency) (float64, float64) { return l.during, l.without }),
+		area:   "gateway",
+		work:   large + "p99 while all are replaced, at half load on one core; no request may fail",
+		unit:   "µs",
+		peer:   "ours without a reload",
+		target: ratioAtMost(2),
+		both:   reloads.both(func(l reloadLatency) (float64, float64) { return l.during, l.without }),
 	})
 
 	growth := &sharedRounds[reloadGrowth]{measure: measureReloadGrowth}
 	// 100 KB is 10 bytes a reload: less than any object together with a pointer to it.
-	alone("10,000 reloads with requests between: growth of the heap", "KB", figureAtMost(100), growth.side(func(g reloadGrowth) float64 { return g.heapKB }))
+	alone("10,000 reloads with requests between: growth of the heap",
+		"KB", figureAtMost(100), growth.side(func(g reloadGrowth) float64 { return g.heapKB }))
 	alone("10,000 reloads with requests between: growth of goroutines", "goroutines", figureAtMost(0),
 		growth.side(func(g reloadGrowth) float64 { return g.goroutines }))
 	alone("10,000 idle WebSockets: resident memory of each", "KiB", figureAtMost(40), measureIdleWebSockets)

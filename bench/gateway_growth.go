@@ -11,8 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// measureReloadGrowth reloads with routes, hosts, limits and backend settings that were never there before, and uses each
-// version, so that it has connections, health checks, buckets and statistics to leave behind.
+// measureReloadGrowth reloads with routes, hosts, limits and backend settings that were never there before, and uses
+// each version, so that it has connections, health checks, buckets and statistics to leave behind.
 func measureReloadGrowth(ctx context.Context) (reloadGrowth, error) {
 	const warmUp, reloads = 1000, 10_000
 	backend := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
@@ -26,7 +26,8 @@ func measureReloadGrowth(ctx context.Context) (reloadGrowth, error) {
 	var settled []reloadGrowth
 	for version := 1; version <= warmUp+reloads; version++ {
 		isLast := version == warmUp || version == warmUp+reloads
-		if isLast { // the counts of a limit outlive it by a second, and how many do so would depend on the machine's speed
+		if isLast {
+			// The counts of a limit outlive it by a second, and how many do so would depend on the machine's speed.
 			time.Sleep(1100 * time.Millisecond)
 		}
 		if err := reloadAndRequest(ctx, g, backend.Listener.Addr().String(), version); err != nil {
@@ -45,10 +46,14 @@ func reloadAndRequest(ctx context.Context, g *gateway.Gateway, backend string, v
 	host := fmt.Sprintf("v%d.example.test", version)
 	for path := range 10 {
 		spec.Routes = append(spec.Routes, gateway.Route{
-			Name: fmt.Sprint(host, "-", path), Hosts: []string{host}, Matches: []gateway.Match{{Prefix: fmt.Sprint("/r", path)}},
+			Name:       fmt.Sprint(host, "-", path),
+			Hosts:      []string{host},
+			Matches:    []gateway.Match{{Prefix: fmt.Sprint("/r", path)}},
 			RateLimits: []gateway.RateLimit{{By: gateway.RequestKey{Address: true}, Requests: 1000}},
 			Backends: []gateway.Backend{{
-				Addrs: []string{backend}, Check: &gateway.HealthCheck{Interval: time.Minute}, Balance: &gateway.Balance{MaxInFlight: 10 + version},
+				Addrs:   []string{backend},
+				Check:   &gateway.HealthCheck{Interval: time.Minute},
+				Balance: &gateway.Balance{MaxInFlight: 10 + version},
 			}},
 		})
 	}
@@ -60,7 +65,8 @@ func reloadAndRequest(ctx context.Context, g *gateway.Gateway, backend string, v
 		return err
 	}
 	response := httptest.NewRecorder()
-	g.ServeHTTP(response, httptest.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("http://%s/r%d", host, version%10), nil))
+	g.ServeHTTP(response, httptest.NewRequestWithContext(ctx, http.MethodGet,
+		fmt.Sprintf("http://%s/r%d", host, version%10), nil))
 	if response.Code != http.StatusOK {
 		return fmt.Errorf("status %d", response.Code)
 	}

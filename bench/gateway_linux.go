@@ -41,8 +41,11 @@ func openProxyLab(hosts int) (*proxyLab, error) {
 		return nil, err
 	}
 	return &proxyLab{
-		generator: generator, generatorCore: generatorCore, setup: proxySetup{core: proxyCore, hosts: hosts, backends: generator.backends},
-		proxies: map[string]*proxyProcess{}, requests: map[string]int{},
+		generator:     generator,
+		generatorCore: generatorCore,
+		setup:         proxySetup{core: proxyCore, hosts: hosts, backends: generator.backends},
+		proxies:       map[string]*proxyProcess{},
+		requests:      map[string]int{},
 	}, nil
 }
 
@@ -89,7 +92,9 @@ type loadRun struct {
 }
 
 // runInTurns gives each run proxyTurns turns, each time beginning with another.
-func (l *proxyLab) runInTurns(ctx context.Context, runs []loadRun, load httpLoad, length time.Duration) (map[loadRun]*phaseResult, error) {
+func (l *proxyLab) runInTurns(
+	ctx context.Context, runs []loadRun, load httpLoad, length time.Duration,
+) (map[loadRun]*phaseResult, error) {
 	results := map[loadRun]*phaseResult{}
 	for _, run := range runs {
 		results[run] = &phaseResult{}
@@ -118,7 +123,8 @@ func measureProxies(ctx context.Context) (_ proxyRound, err error) {
 	defer func() { err = errors.Join(err, lab.close()) }()
 	round, runs := proxyRound{}, []loadRun{{noProxy, closedLoop}}
 	for _, c := range []struct{ name, work string }{
-		{ourGateway, "ours"}, {bareProxy, "bare"}, {caddyProxy, caddyProxy}, {nginxProxy, nginxProxy}, {haproxyProxy, haproxyProxy},
+		{ourGateway, "ours"}, {bareProxy, "bare"}, {caddyProxy, caddyProxy}, {nginxProxy, nginxProxy},
+		{haproxyProxy, haproxyProxy},
 	} {
 		if !isProxyBuilt(c.name) {
 			continue
@@ -162,7 +168,8 @@ func measureProxies(ctx context.Context) (_ proxyRound, err error) {
 func (l *proxyLab) measureAddedLatency(ctx context.Context, ours, caddy *proxyFigures) error {
 	ourHalf, caddysHalf := ours.perSecond[httpLoads[0]]/2, caddy.perSecond[httpLoads[0]]/2
 	results, err := l.runInTurns(ctx, []loadRun{
-		{ourGateway, caddysHalf}, {caddyProxy, caddysHalf}, {noProxy, caddysHalf}, {ourGateway, ourHalf}, {noProxy, ourHalf},
+		{ourGateway, caddysHalf}, {caddyProxy, caddysHalf}, {noProxy, caddysHalf}, {ourGateway, ourHalf},
+		{noProxy, ourHalf},
 	}, latencyLoad, latencyTurn)
 	if err != nil {
 		return fmt.Errorf("latency: %w", err)
@@ -201,8 +208,9 @@ func medianOfTurns(work string) measureFunc {
 // reloadCycles is how many cycles of the garbage collector each side of measureReloadLatency has.
 const reloadCycles = 2
 
-// measureReloadLatency compares the requests that are due during reloads with those that are not. On one core a garbage collection
-// sets the p99 of any window that it falls into, and they are seconds apart. So both sides get whole cycles, in turns.
+// measureReloadLatency compares the requests that are due during reloads with those that are not. On one core a garbage
+// collection sets the p99 of any window that it falls into, and they are seconds apart. So both sides get whole cycles,
+// in turns.
 func measureReloadLatency(ctx context.Context) (_ reloadLatency, err error) {
 	lab, err := openProxyLab(manyHosts)
 	if err != nil {

@@ -48,7 +48,8 @@ func serveRawResponses(t *testing.T, respond func(request int) string) string {
 
 func TestLoadGeneratorAnswersItself(t *testing.T) {
 	g := newTestGenerator(t)
-	for _, load := range []httpLoad{{4, smallBody}, {4, largeBody}, {1, 20 << 20}} { // the last exceeds a socket's buffer
+	for _, load := range []httpLoad{{4, smallBody}, {4, largeBody}, {1, 20 << 20}} {
+		// The last exceeds a socket's buffer.
 		if err := g.connectClients(g.backends[0], load); err != nil {
 			t.Fatal(err)
 		}
@@ -68,7 +69,8 @@ func TestLoadGeneratorChecksResponses(t *testing.T) {
 		"": "unexpected EOF",
 	} {
 		g := newTestGenerator(t)
-		if err := g.connectClients(serveRawResponses(t, func(int) string { return response }), httpLoad{1, 2}); err != nil {
+		err := g.connectClients(serveRawResponses(t, func(int) string { return response }), httpLoad{1, 2})
+		if err != nil {
 			t.Fatal(err)
 		}
 		if _, err := g.runFor(t.Context(), closedLoop, 0); err == nil || !strings.Contains(err.Error(), want) {

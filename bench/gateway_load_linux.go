@@ -48,9 +48,9 @@ func chooseCores() (generator, proxy int, err error) {
 	return cores[0], cores[len(cores)-1], nil
 }
 
-// loadGenerator is the HTTP/1.1 clients and two backends in one thread, which polls without sleeping. It must cost less than the
-// fastest proxy, so it copies no large body: the backends use sendfile, and the clients let the kernel discard it. The backends answer
-// only during a call of runPhase.
+// loadGenerator is the HTTP/1.1 clients and two backends in one thread, which polls without sleeping. It must cost less
+// than the fastest proxy, so it copies no large body: the backends use sendfile, and the clients let the kernel discard
+// it. The backends answer only during a call of runPhase.
 type loadGenerator struct {
 	epoll    int
 	sockets  map[int32]*loadSocket
@@ -104,8 +104,9 @@ func newLoadGenerator(hosts int) (*loadGenerator, error) {
 		return nil, errors.Join(err, unix.Close(epoll))
 	}
 	for _, route := range rand.Perm(hosts * routesPerHost) {
-		g.requests = append(g.requests, fmt.Appendf(nil, "GET %sitems/42 HTTP/1.1\r\nHost: %s\r\nUser-Agent: bench\r\nAccept: */*\r\n\r\n",
-			routePrefix(route%routesPerHost), routeHost(route/routesPerHost)))
+		g.requests = append(g.requests,
+			fmt.Appendf(nil, "GET %sitems/42 HTTP/1.1\r\nHost: %s\r\nUser-Agent: bench\r\nAccept: */*\r\n\r\n",
+				routePrefix(route%routesPerHost), routeHost(route/routesPerHost)))
 	}
 	for range 2 {
 		if err := g.addBackend(); err != nil {
@@ -142,7 +143,8 @@ func (g *loadGenerator) addBackend() error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(unix.Bind(fd, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}), unix.Listen(fd, 4096)); err != nil {
+	err = errors.Join(unix.Bind(fd, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}), unix.Listen(fd, 4096))
+	if err != nil {
 		return errors.Join(err, unix.Close(fd))
 	}
 	if _, err := g.addSocket(fd, listenerRole); err != nil {
@@ -168,8 +170,9 @@ func (g *loadGenerator) connectClients(addr string, load httpLoad) error {
 	}
 	g.idle, g.inFlight, g.bodyBytes = nil, 0, load.bodyBytes
 	g.lengthHeader = fmt.Appendf(nil, "\r\ncontent-length: %d\r\n", load.bodyBytes)
-	g.response = fmt.Appendf(nil, "HTTP/1.1 200 OK\r\nDate: Thu, 01 Jan 2026 00:00:00 GMT\r\nContent-Type: text/plain\r\n"+
-		"Content-Length: %d\r\n\r\n%s", load.bodyBytes, bytes.Repeat([]byte("x"), load.bodyBytes))
+	g.response = fmt.Appendf(nil,
+		"HTTP/1.1 200 OK\r\nDate: Thu, 01 Jan 2026 00:00:00 GMT\r\nContent-Type: text/plain\r\n"+
+			"Content-Length: %d\r\n\r\n%s", load.bodyBytes, bytes.Repeat([]byte("x"), load.bodyBytes))
 	if _, err := unix.Pwrite(g.responseFile, g.response, 0); err != nil {
 		return err
 	}
@@ -215,11 +218,14 @@ func (g *loadGenerator) runFor(ctx context.Context, rate float64, length time.Du
 	return g.runPhase(ctx, rate, func(elapsed time.Duration) bool { return elapsed >= length })
 }
 
-// runPhase sends requests until isOver, and waits for their answers. Any answer but 200 with the whole body is an error.
+// runPhase sends requests until isOver, and waits for their answers. Any answer but 200 with the whole body is an
+// error.
 //
-// With a rate, requests are due at the times of a Poisson process whatever the server does, and their latency counts from
-// then, even if no client was free: a stall shows in all the requests that it delays (no coordinated omission).
-func (g *loadGenerator) runPhase(ctx context.Context, rate float64, isOver func(elapsed time.Duration) bool) (phaseResult, error) {
+// With a rate, requests are due at the times of a Poisson process whatever the server does, and their latency counts
+// from then, even if no client was free: a stall shows in all the requests that it delays (no coordinated omission).
+func (g *loadGenerator) runPhase(
+	ctx context.Context, rate float64, isOver func(elapsed time.Duration) bool,
+) (phaseResult, error) {
 	const answerLimit = 20 * time.Second
 	g.latencies = g.latencies[:0]
 	start := time.Now()
@@ -345,7 +351,8 @@ func (g *loadGenerator) serveRequest(s *loadSocket) (err error) {
 
 func (g *loadGenerator) readResponse(s *loadSocket) error {
 	if s.unread > 0 {
-		// With MSG_TRUNC, TCP discards the bytes and needs no buffer. One more is asked for, to notice a body that is too long.
+		// With MSG_TRUNC, TCP discards the bytes and needs no buffer. One more is asked for, to notice a body that is
+		// too long.
 		n, _, errno := unix.RawSyscall6(unix.SYS_RECVFROM, uintptr(s.fd), 0, uintptr(s.unread+1), unix.MSG_TRUNC, 0, 0)
 		if errno != 0 {
 			return errno

@@ -32,8 +32,8 @@ type proxySetup struct {
 
 func (s proxySetup) accessLogPath() string { return filepath.Join(s.dir, "access.log") }
 
-// peerProxy is a proxy that peers/build provides. All have our routes, set X-Forwarded-For, keep their connections to the backends,
-// and write a line to a file for each request. None has a rate limit, which is in their favour.
+// peerProxy is a proxy that peers/build provides. All have our routes, set X-Forwarded-For, keep their connections to
+// the backends, and write a line to a file for each request. None has a rate limit, which is in their favour.
 type peerProxy struct {
 	root, program string // the program's path is within root
 	configure     func(proxySetup) (files map[string]string, args []string)
@@ -51,8 +51,8 @@ func isProxyBuilt(name string) bool {
 	return !ok || err == nil
 }
 
-// configureCaddy uses a named route, so that all routes share one pool of connections. Without the admin endpoint and automatic
-// HTTPS, Caddy contacts nothing but the backends.
+// configureCaddy uses a named route, so that all routes share one pool of connections. Without the admin endpoint and
+// automatic HTTPS, Caddy contacts nothing but the backends.
 func configureCaddy(s proxySetup) (map[string]string, []string) {
 	ip, port, _ := strings.Cut(s.addr, ":")
 	var b strings.Builder
@@ -87,7 +87,8 @@ func configureCaddy(s proxySetup) (map[string]string, []string) {
 	return map[string]string{"Caddyfile": b.String()}, []string{"run", "--config", "Caddyfile"}
 }
 
-// configureNginx has one worker and no master. Its buffers hold the largest response, which would otherwise go through a file.
+// configureNginx has one worker and no master. Its buffers hold the largest response, which would otherwise go through
+// a file.
 func configureNginx(s proxySetup) (map[string]string, []string) {
 	var b strings.Builder
 	fmt.Fprintf(&b, `daemon off;
@@ -106,13 +107,16 @@ http {
 	upstream backends { server %s; keepalive 512; keepalive_requests 1000000; }
 `, s.accessLogPath(), strings.Join(s.backends, "; server "))
 	for host := range s.hosts {
-		fmt.Fprintf(&b, "\tserver {\n\t\tlisten %s;\n\t\tserver_name %s;\n\t\tlocation / { return 404; }\n", s.addr, routeHost(host))
+		fmt.Fprintf(&b, "\tserver {\n\t\tlisten %s;\n\t\tserver_name %s;\n\t\tlocation / { return 404; }\n",
+			s.addr, routeHost(host))
 		for path := range routesPerHost {
 			fmt.Fprintf(&b, "\t\tlocation %s { proxy_pass http://backends; }\n", routePrefix(path))
 		}
 		b.WriteString("\t}\n")
 	}
-	return map[string]string{"nginx.conf": b.String() + "}\n"}, []string{"-p", s.dir, "-c", "nginx.conf", "-e", "stderr"}
+	return map[string]string{"nginx.conf": b.String() + "}\n"}, []string{
+		"-p", s.dir, "-c", "nginx.conf", "-e", "stderr",
+	}
 }
 
 // configureHAProxy routes by a map of host and path. Its access log is its standard output.
@@ -177,7 +181,8 @@ func startProxy(ctx context.Context, name string, s proxySetup) (_ *proxyProcess
 	}
 	p := &proxyProcess{proxySetup: s}
 	if err := runOnCore(s.core, func() (err error) {
-		p.worker, err = startWorker(ctx, path, name, s.addr, strings.Join(s.backends, ","), strconv.Itoa(s.hosts), s.accessLogPath())
+		p.worker, err = startWorker(ctx, path, name, s.addr, strings.Join(s.backends, ","), strconv.Itoa(s.hosts),
+			s.accessLogPath())
 		return err
 	}); err != nil {
 		return nil, err
@@ -215,7 +220,11 @@ func (peer peerProxy) start(ctx context.Context, s proxySetup) (*proxyProcess, e
 	if err := runOnCore(s.core, cmd.Start); err != nil {
 		return nil, err
 	}
-	p := &proxyProcess{proxySetup: s, pid: cmd.Process.Pid, stop: func() error { return errors.Join(cmd.Process.Kill(), ignoreKilled(cmd.Wait())) }}
+	p := &proxyProcess{
+		proxySetup: s,
+		pid:        cmd.Process.Pid,
+		stop:       func() error { return errors.Join(cmd.Process.Kill(), ignoreKilled(cmd.Wait())) },
+	}
 	if err := waitForNotFound(ctx, s.addr); err != nil {
 		err = errors.Join(err, p.close())
 		return nil, fmt.Errorf("%w: %s", err, outputTail(printed.Bytes()))

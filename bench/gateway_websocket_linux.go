@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// measureIdleWebSockets returns the KiB by which each WebSocket grows the proxy's resident memory, after a message in each
-// direction. The kernel's sockets are not counted.
+// measureIdleWebSockets returns the KiB by which each WebSocket grows the proxy's resident memory, after a message in
+// each direction. The kernel's sockets are not counted.
 func measureIdleWebSockets(ctx context.Context) (_ float64, err error) {
 	const wanted = 10_000
 	var files unix.Rlimit
@@ -35,7 +35,11 @@ func measureIdleWebSockets(ctx context.Context) (_ float64, err error) {
 		return 0, err
 	}
 	defer backend.Close()
-	p, err := startProxy(ctx, "ours", proxySetup{core: core, hosts: fewHosts, backends: []string{backend.Addr().String()}})
+	p, err := startProxy(ctx, "ours", proxySetup{
+		core:     core,
+		hosts:    fewHosts,
+		backends: []string{backend.Addr().String()},
+	})
 	if err != nil {
 		return 0, err
 	}
@@ -101,7 +105,8 @@ func (w *webSocket) open(proxy string, backend *net.TCPListener) (err error) {
 		return err
 	}
 	if _, err := io.WriteString(w.server,
-		"HTTP/1.1 101 Switching Protocols\r\n"+upgrade+"Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n"); err != nil {
+		"HTTP/1.1 101 Switching Protocols\r\n"+upgrade+
+			"Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n"); err != nil {
 		return err
 	}
 	response, err := http.ReadResponse(bufio.NewReader(w.client), nil)

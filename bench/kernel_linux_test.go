@@ -23,7 +23,8 @@ func TestKernelRows(t *testing.T) {
 		})
 	}
 	t.Run("service, changes", func(t *testing.T) {
-		if d, err := runOurProxy(services)(t.Context()); err != nil || d.FullMS <= 0 || d.ChangeMS <= 0 || d.ChangesMS <= 0 {
+		d, err := runOurProxy(services)(t.Context())
+		if err != nil || d.FullMS <= 0 || d.ChangeMS <= 0 || d.ChangesMS <= 0 {
 			t.Errorf("%+v, %v", d, err)
 		}
 	})

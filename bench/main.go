@@ -4,8 +4,8 @@
 //	go run . [-quick] [-json] [-write] [-new-misses] [-run regexp] [area…]
 //	go run . -sizes | -packing dir | -headlines
 //
-// With no area it runs all; -h lists them. The exit status is 1 where a row misses its target, else 2 where a peer is missing
-// and a row could not be judged.
+// With no area it runs all; -h lists them. The exit status is 1 where a row misses its target, else 2 where a peer is
+// missing and a row could not be judged.
 package main
 
 import (
@@ -25,7 +25,11 @@ import (
 )
 
 // rows are all comparisons, by area.
-var rows = slices.Concat(embedRows, raftstoreRows, leaseRows(), watchRows, clientRows, etcdAPIRows, raftstoreStateRows, raftstoreFailoverRows, membershipRows, virtualRows, schedulerRows, serviceRows, eventRows(), podConnectRows(), memoryRows(), kubeProxyRows(), trackerRows(), dnsRows(), netpolicyRows, policyPathRows(), policyEventRows(), policyProgramRows(), policyStressRows(), policyDecideRows(), clusterRows(), gatewayRows(), containerRows(), apiServerRows(), fleet.rows())
+var rows = slices.Concat(embedRows, raftstoreRows, leaseRows(), watchRows, clientRows, etcdAPIRows, raftstoreStateRows,
+	raftstoreFailoverRows, membershipRows, virtualRows, schedulerRows, serviceRows, eventRows(), podConnectRows(),
+	memoryRows(), kubeProxyRows(), trackerRows(), dnsRows(), netpolicyRows, policyPathRows(), policyEventRows(),
+	policyProgramRows(), policyStressRows(), policyDecideRows(), clusterRows(), gatewayRows(), containerRows(),
+	apiServerRows(), fleet.rows())
 
 // quickRounds is the number of rounds with -quick.
 const quickRounds = 3
@@ -45,11 +49,15 @@ func main() {
 	quick := flag.Bool("quick", false, "3 rounds a row instead of 7, and at most 25 minutes an area")
 	asJSON := flag.Bool("json", false, "print one JSON object a row")
 	write := flag.Bool("write", false, "record the rows in ../docs/benchmarks/ and regenerate the summaries")
-	newMisses := flag.Bool("new-misses", false, "a miss that ../docs/benchmarks/ records already does not count in the exit status")
+	newMisses := flag.Bool("new-misses", false,
+		"a miss that ../docs/benchmarks/ records already does not count in the exit status")
 	only := flag.String("run", "", "only rows whose \"work | peer\" matches this regular expression")
-	bySize := flag.Bool("sizes", false, "compare membership with 10 to 500 members instead, and put the table into ../docs")
-	traces := flag.String("packing", "", "compare the GPU packing policies on the traces in this `directory` instead, and put table and plot into ../docs")
-	headlinesOnly := flag.Bool("headlines", false, "measure nothing; regenerate the summaries in README.md and docs/benchmarks.md from the raw tables")
+	bySize := flag.Bool("sizes", false,
+		"compare membership with 10 to 500 members instead, and put the table into ../docs")
+	traces := flag.String("packing", "",
+		"compare the GPU packing policies on the traces in this `directory` instead, and put table and plot into ../docs")
+	headlinesOnly := flag.Bool("headlines", false,
+		"measure nothing; regenerate the summaries in README.md and docs/benchmarks.md from the raw tables")
 	fleetFlags := defineFleetFlags()
 	flag.Usage = printUsage
 	flag.Parse()
@@ -92,7 +100,10 @@ func printUsage() {
 	w := flag.CommandLine.Output()
 	fmt.Fprintf(w, "usage: go run . [flags] [area…]\n\nareas: %s\n\n", strings.Join(areaNames(rows), ", "))
 	flag.PrintDefaults()
-	fmt.Fprintln(w, "\nexit status: 0 every target is met, 1 one is missed, 2 one cannot be judged: a peer is missing (peers/build builds it)")
+	fmt.Fprintln(
+		w,
+		"\nexit status: 0 every target is met, 1 one is missed, 2 one cannot be judged: a peer is missing (peers/build builds it)",
+	)
 }
 
 // chooseRows returns the rows of the areas, or of all areas if none is named, that match pattern.
@@ -107,7 +118,9 @@ func chooseRows(all []row, areas []string, pattern string) ([]row, error) {
 		}
 	}
 	chosen := slices.DeleteFunc(slices.Clone(all), func(r row) bool {
-		inArea := len(areas) == 0 || slices.ContainsFunc(areas, func(want string) bool { return areaMatches(r.area, want) })
+		inArea := len(areas) == 0 || slices.ContainsFunc(areas, func(want string) bool {
+			return areaMatches(r.area, want)
+		})
 		return !inArea || !match.MatchString(r.work+" | "+r.peer)
 	})
 	if len(chosen) == 0 {
@@ -152,7 +165,9 @@ func runBenchmarks(ctx context.Context, chosen []row, recorded []record, quick, 
 		return 1
 	}
 	if write {
-		if err := errors.Join(recordResults(docsDir, rows, results, describeRun(rounds, os.Args[1:])), fleet.recordPoints(docsDir), writeSummaries(docsDir)); err != nil {
+		err := errors.Join(recordResults(docsDir, rows, results, describeRun(rounds, os.Args[1:])),
+			fleet.recordPoints(docsDir), writeSummaries(docsDir))
+		if err != nil {
 			fmt.Fprintln(os.Stderr, "bench:", err)
 			return 1
 		}

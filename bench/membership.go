@@ -21,14 +21,28 @@ const (
 	gossipJoins    = 6 // repetitions for joining, which is quick
 )
 
-// Ten nodes on real loopback sockets. Both sides use the timings of our LAN preset: probe 500 ms, timeout 200 ms, gossip 100
-// ms. The targets require that we are no slower than the underlying memberlist, with slack for randomness and because we join
-// seeds in the background.
+// Ten nodes on real loopback sockets. Both sides use the timings of our LAN preset: probe 500 ms, timeout 200 ms,
+// gossip 100 ms. The targets require that we are no slower than the underlying memberlist, with slack for randomness
+// and because we join seeds in the background.
 var membershipRows = []row{
-	{area: "membership", work: "10 nodes: from the first Open until all see all", unit: "ms", peer: "memberlist 0.7.0",
-		target: ratioAtMost(1.3), ours: measureGossip(gossipJoins, openOurs, untilJoined), theirs: measureGossip(gossipJoins, openMemberlist, untilJoined)},
-	{area: "membership", work: "10 nodes: one crashes, until all others show it", unit: "ms", peer: "memberlist 0.7.0",
-		target: ratioAtMost(1.2), ours: measureGossip(1, openOurs, untilCrashSeen), theirs: measureGossip(1, openMemberlist, untilCrashSeen)},
+	{
+		area:   "membership",
+		work:   "10 nodes: from the first Open until all see all",
+		unit:   "ms",
+		peer:   "memberlist 0.7.0",
+		target: ratioAtMost(1.3),
+		ours:   measureGossip(gossipJoins, openOurs, untilJoined),
+		theirs: measureGossip(gossipJoins, openMemberlist, untilJoined),
+	},
+	{
+		area:   "membership",
+		work:   "10 nodes: one crashes, until all others show it",
+		unit:   "ms",
+		peer:   "memberlist 0.7.0",
+		target: ratioAtMost(1.2),
+		ours:   measureGossip(1, openOurs, untilCrashSeen),
+		theirs: measureGossip(1, openMemberlist, untilCrashSeen),
+	},
 }
 
 // gossipNode is a node of either contender.
@@ -84,7 +98,9 @@ func untilCrashSeen(ctx context.Context, open func(i int, seed string) (gossipNo
 }
 
 // openGossip opens all nodes, one after the other, and waits until each sees all.
-func openGossip(ctx context.Context, open func(i int, seed string) (gossipNode, error)) (nodes []gossipNode, err error) {
+func openGossip(
+	ctx context.Context, open func(i int, seed string) (gossipNode, error),
+) (nodes []gossipNode, err error) {
 	seed := ""
 	for i := range gossipNodes {
 		n, err := open(i, seed)
@@ -148,7 +164,9 @@ func openMemberlist(i int, seed string) (gossipNode, error) {
 	cfg := memberlist.DefaultLANConfig()
 	cfg.Name = fmt.Sprint("n", i)
 	cfg.BindAddr, cfg.BindPort, cfg.AdvertisePort = "127.0.0.1", 0, 0
-	cfg.ProbeInterval, cfg.ProbeTimeout, cfg.GossipInterval = 500*time.Millisecond, 200*time.Millisecond, 100*time.Millisecond
+	cfg.ProbeInterval = 500 * time.Millisecond
+	cfg.ProbeTimeout = 200 * time.Millisecond
+	cfg.GossipInterval = 100 * time.Millisecond
 	cfg.Logger = log.New(io.Discard, "", 0)
 	m, err := memberlist.Create(cfg)
 	if err != nil {

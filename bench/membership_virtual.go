@@ -15,31 +15,50 @@ import (
 
 const bareMemberlist, serfAgent = "memberlist 0.7.0", "serf 0.11.0"
 
-// A hundred members in virtual time. All start at once with one seed, then events happen one at a time. All contenders use
-// the timings of our LAN preset. Virtual time is the same on every machine, so most targets against memberlist are absolute.
-// A peer that never converges counts as 180 s. The targets against serf allow only for random variation.
+// A hundred members in virtual time. All start at once with one seed, then events happen one at a time. All contenders
+// use the timings of our LAN preset. Virtual time is the same on every machine, so most targets against memberlist are
+// absolute. A peer that never converges counts as 180 s. The targets against serf allow only for random variation.
 var virtualRows = []row{
-	inVirtualTime("membership", "life", 100, "cold start: from the first Open until all see all", "ms", bareMemberlist, "cold", figureAtMost(3000)),
-	inVirtualTime("membership", "life", 100, "one joins, until all have its attributes", "ms", bareMemberlist, "join", figureAtMost(600)),
-	inVirtualTime("membership", "life", 100, "one changes what it says of itself, until all have it", "ms", bareMemberlist, "update", figureAtMost(600)),
-	inVirtualTime("membership", "life", 100, "one leaves, until all show it", "ms", bareMemberlist, "leave", figureAtMost(1000)),
-	inVirtualTime("membership", "life", 100, "one crashes, until all show it", "ms", bareMemberlist, "crash", figureAtMost(6000)),
-	inVirtualTime("membership", "moved", 100, "the same name at a new address, until all have it", "ms", bareMemberlist, "move", figureAtMost(2000)),
-	inVirtualTime("membership", "cut", 100, "a third was cut off for a minute, until all see all", "ms", bareMemberlist, "heal", figureAtMost(10_000)),
-	inVirtualTime("membership", "life", 100, "heap of a member, its sockets in memory included", "KB", bareMemberlist, "heap", ratioAtMost(1.5)),
-	inVirtualTime("membership", "life", 100, "processor that a member takes while nothing happens", "µs/s", bareMemberlist, "cpu", ratioAtMost(1.3)),
-	inVirtualTime("membership", "life", 100, "what a member sends while nothing happens", "B/s", bareMemberlist, "bytes", ratioAtMost(2)),
+	inVirtualTime("membership", "life", 100, "cold start: from the first Open until all see all",
+		"ms", bareMemberlist, "cold", figureAtMost(3000)),
+	inVirtualTime("membership", "life", 100, "one joins, until all have its attributes",
+		"ms", bareMemberlist, "join", figureAtMost(600)),
+	inVirtualTime("membership", "life", 100, "one changes what it says of itself, until all have it",
+		"ms", bareMemberlist, "update", figureAtMost(600)),
+	inVirtualTime("membership", "life", 100, "one leaves, until all show it",
+		"ms", bareMemberlist, "leave", figureAtMost(1000)),
+	inVirtualTime("membership", "life", 100, "one crashes, until all show it",
+		"ms", bareMemberlist, "crash", figureAtMost(6000)),
+	inVirtualTime("membership", "moved", 100, "the same name at a new address, until all have it",
+		"ms", bareMemberlist, "move", figureAtMost(2000)),
+	inVirtualTime("membership", "cut", 100, "a third was cut off for a minute, until all see all",
+		"ms", bareMemberlist, "heal", figureAtMost(10_000)),
+	inVirtualTime("membership", "life", 100, "heap of a member, its sockets in memory included",
+		"KB", bareMemberlist, "heap", ratioAtMost(1.5)),
+	inVirtualTime("membership", "life", 100, "processor that a member takes while nothing happens",
+		"µs/s", bareMemberlist, "cpu", ratioAtMost(1.3)),
+	inVirtualTime("membership", "life", 100, "what a member sends while nothing happens",
+		"B/s", bareMemberlist, "bytes", ratioAtMost(2)),
 
-	inVirtualTime("membership-serf", "life", 100, "cold start: from the first Open until all see all", "ms", serfAgent, "cold", ratioAtMost(1.3)),
-	inVirtualTime("membership-serf", "life", 100, "one joins, until all have its attributes", "ms", serfAgent, "join", ratioAtMost(1.2)),
-	inVirtualTime("membership-serf", "life", 100, "one changes what it says of itself, until all have it", "ms", serfAgent, "update", ratioAtMost(1.2)),
-	inVirtualTime("membership-serf", "life", 100, "one leaves, until all show it", "ms", serfAgent, "leave", ratioAtMost(1.2)),
-	inVirtualTime("membership-serf", "life", 100, "one crashes, until all show it", "ms", serfAgent, "crash", ratioAtMost(1.2)),
-	inVirtualTime("membership-serf", "cut", 100, "a third was cut off for a minute, until all see all", "ms", serfAgent, "heal", ratioAtMost(1)),
+	inVirtualTime("membership-serf", "life", 100, "cold start: from the first Open until all see all",
+		"ms", serfAgent, "cold", ratioAtMost(1.3)),
+	inVirtualTime("membership-serf", "life", 100, "one joins, until all have its attributes",
+		"ms", serfAgent, "join", ratioAtMost(1.2)),
+	inVirtualTime("membership-serf", "life", 100, "one changes what it says of itself, until all have it",
+		"ms", serfAgent, "update", ratioAtMost(1.2)),
+	inVirtualTime("membership-serf", "life", 100, "one leaves, until all show it",
+		"ms", serfAgent, "leave", ratioAtMost(1.2)),
+	inVirtualTime("membership-serf", "life", 100, "one crashes, until all show it",
+		"ms", serfAgent, "crash", ratioAtMost(1.2)),
+	inVirtualTime("membership-serf", "cut", 100, "a third was cut off for a minute, until all see all",
+		"ms", serfAgent, "heal", ratioAtMost(1)),
 
-	// The experiment of the Lifeguard paper: for 2 min, the paused members repeatedly stall for 16 s and run for 100 ms.
-	inVirtualTime("membership-paused", "paused-8", 128, "8 pause: how often a healthy one is shown as failed", "times", bareMemberlist, "victims", ratioAtMost(1)),
-	inVirtualTime("membership-paused", "paused-32", 128, "32 pause: how often a healthy one is shown as failed", "times", bareMemberlist, "victims", ratioAtMost(1)),
+	// The experiment of the Lifeguard paper: for 2 min, the paused members repeatedly stall for 16 s and run for 100
+	// ms.
+	inVirtualTime("membership-paused", "paused-8", 128, "8 pause: how often a healthy one is shown as failed",
+		"times", bareMemberlist, "victims", ratioAtMost(1)),
+	inVirtualTime("membership-paused", "paused-32", 128, "32 pause: how often a healthy one is shown as failed",
+		"times", bareMemberlist, "victims", ratioAtMost(1)),
 }
 
 func inVirtualTime(area, story string, members int, work, unit, peer, what string, t target) row {
@@ -68,7 +87,8 @@ type gossipScenario struct {
 // gossipDone caches the completed rounds, which the rows share.
 var gossipDone = map[gossipScenario][]map[string]float64{}
 
-// resultOfRound returns the figures of the i-th round: what embedded/gossip measured, and as "real" the seconds that it took.
+// resultOfRound returns the figures of the i-th round: what embedded/gossip measured, and as "real" the seconds that it
+// took.
 func (g gossipScenario) resultOfRound(ctx context.Context, i int) (map[string]float64, error) {
 	path, err := buildProgram(ctx, "./embedded/gossip")
 	if err != nil {
@@ -81,7 +101,8 @@ func (g gossipScenario) resultOfRound(ctx context.Context, i int) (map[string]fl
 		}
 		file, seed := filepath.Join(dir, "figures"), strconv.Itoa(len(gossipDone[g])+1)
 		began := time.Now()
-		if text, err := exec.CommandContext(ctx, path, g.who, g.story, file, strconv.Itoa(g.members), seed).CombinedOutput(); err != nil {
+		if text, err := exec.CommandContext(ctx, path, g.who, g.story, file, strconv.Itoa(g.members),
+			seed).CombinedOutput(); err != nil {
 			return nil, fmt.Errorf("%w: %s", err, outputTail(text))
 		}
 		took := time.Since(began)

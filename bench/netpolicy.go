@@ -2,12 +2,19 @@ package main
 
 const chainFirewalls = "a chain and a set a policy, google/nftables 0.3.0"
 
-// Policies are enforced in a router between the client's and the server's namespace, all created for the round. The baseline
-// has one chain and one peer set per policy, and a verdict map from pods to chains. It matches every pod against every
-// policy with our selectors, handles only ingress and has no counters.
+// Policies are enforced in a router between the client's and the server's namespace, all created for the round. The
+// baseline has one chain and one peer set per policy, and a verdict map from pods to chains. It matches every pod
+// against every policy with our selectors, handles only ingress and has no counters.
 var netpolicyRows = []row{
-	{area: "netpolicy", work: "load 1,000 policies × 10 peers × 2 ports, selectors matched before", unit: "ms", peer: chainFirewalls,
-		target: ratioAtMost(0.5), ours: policyLoad(openEnforcer), theirs: policyLoad(openChainFirewall)},
+	{
+		area:   "netpolicy",
+		work:   "load 1,000 policies × 10 peers × 2 ports, selectors matched before",
+		unit:   "ms",
+		peer:   chainFirewalls,
+		target: ratioAtMost(0.5),
+		ours:   policyLoad(openEnforcer),
+		theirs: policyLoad(openChainFirewall),
+	},
 	{area: "netpolicy", work: "the same from objects, selectors matched too", unit: "ms", peer: chainFirewalls,
 		target: ratioAtMost(2), ours: policyLoadAll(openEnforcer), theirs: policyLoadAll(openChainFirewall)},
 	{area: "netpolicy", work: "one pod's labels changed under 1,000 policies, p50", unit: "µs", peer: chainFirewalls,
@@ -15,27 +22,54 @@ var netpolicyRows = []row{
 	{area: "netpolicy", work: "TCP connect under 1,000 policies, p50", unit: "µs", peer: chainFirewalls,
 		target: ratioAtMost(1.1), both: policyConnect},
 	{area: "netpolicy", work: "a flow that new policies forbid, from its next packet to its reset, the longest of 20", unit: "ms", ours: measureRevocation},
-	{area: "netpolicy", work: "packets that leak from 10 pods that send before their link is up", unit: "packets", peer: "ours without Enforcer.Add, told by a watch 10 ms later",
-		target: figureAtMost(0), ours: countLeakedPackets(true), theirs: countLeakedPackets(false)},
+	{
+		area:   "netpolicy",
+		work:   "packets that leak from 10 pods that send before their link is up",
+		unit:   "packets",
+		peer:   "ours without Enforcer.Add, told by a watch 10 ms later",
+		target: figureAtMost(0),
+		ours:   countLeakedPackets(true),
+		theirs: countLeakedPackets(false),
+	},
 }
 
 const tracked = "no policy, connections tracked"
 
-// policyPathRows measure connect latency by number of policies, and throughput at the largest number. The peer has a single
-// rule that accepts established connections, so both sides use conntrack, like any host with a stateful firewall or a
-// service proxy.
+// policyPathRows measure connect latency by number of policies, and throughput at the largest number. The peer has a
+// single rule that accepts established connections, so both sides use conntrack, like any host with a stateful firewall
+// or a service proxy.
 func policyPathRows() (all []row) {
 	r := sharedRounds[policyPath]{measure: measurePolicyPath}
 	for i, n := range policyPathSizes {
-		all = append(all, row{area: "netpolicy", work: "TCP connect under " + formatThousands(n) + " policies, p50", unit: "µs", peer: tracked,
-			target: ratioAtMost(1.05), both: r.both(func(m policyPath) (float64, float64) { return m.connect[i], m.none })})
+		all = append(all, row{
+			area:   "netpolicy",
+			work:   "TCP connect under " + formatThousands(n) + " policies, p50",
+			unit:   "µs",
+			peer:   tracked,
+			target: ratioAtMost(1.05),
+			both:   r.both(func(m policyPath) (float64, float64) { return m.connect[i], m.none }),
+		})
 	}
 	last := len(policyPathSizes) - 1
 	return append(all,
-		row{area: "netpolicy", work: "TCP connect under " + formatThousands(policyPathSizes[last]) + " policies, p50", unit: "µs", peer: "ours with " + formatThousands(policyPathSizes[0]),
-			target: ratioAtMost(1.05), both: r.both(func(m policyPath) (float64, float64) { return m.connect[last], m.connect[0] })},
-		row{area: "netpolicy", work: "throughput of an established connection under 10,000 policies", unit: "MB/s", peer: tracked,
-			target: ratioAtLeast(0.97), both: r.both(func(m policyPath) (float64, float64) { return m.throughput, m.noneThroughput })})
+		row{
+			area:   "netpolicy",
+			work:   "TCP connect under " + formatThousands(policyPathSizes[last]) + " policies, p50",
+			unit:   "µs",
+			peer:   "ours with " + formatThousands(policyPathSizes[0]),
+			target: ratioAtMost(1.05),
+			both: r.both(func(m policyPath) (float64, float64) {
+				return m.connect[last], m.connect[0]
+			}),
+		},
+		row{
+			area:   "netpolicy",
+			work:   "throughput of an established connection under 10,000 policies",
+			unit:   "MB/s",
+			peer:   tracked,
+			target: ratioAtLeast(0.97),
+			both:   r.both(func(m policyPath) (float64, float64) { return m.throughput, m.noneThroughput }),
+		})
 }
 
 var policyPathSizes = []int{10, 1_000, 10_000}
@@ -50,17 +84,31 @@ type policyPath struct {
 // manyPolicies is the workload of most rows.
 var manyPolicies = policyShape{policies: 10_000, pods: 10_000, spaces: 100}
 
-var policyEventNames = [...]string{"one pod's labels changed", "one policy added", "one policy removed", "labels of a namespace of 1,000 pods changed"}
+var policyEventNames = [...]string{
+	"one pod's labels changed", "one policy added", "one policy removed", "labels of a namespace of 1,000 pods changed",
+}
 
 // policyEventRows measure single changes, from the tracker's Set or Delete until the kernel is updated.
 func policyEventRows() (all []row) {
 	r := sharedRounds[policyEvents]{measure: measurePolicyEvents}
 	for i, most := range []float64{1.03, 1.5, 1.5, 1.03} {
-		all = append(all, row{area: "netpolicy", work: manyPolicies.String() + ": " + policyEventNames[i] + ", p50", unit: "µs", peer: "ours with 1,000",
-			target: ratioAtMost(most), both: r.both(func(m policyEvents) (float64, float64) { return m.many[i], m.few[i] })})
+		all = append(all, row{
+			area:   "netpolicy",
+			work:   manyPolicies.String() + ": " + policyEventNames[i] + ", p50",
+			unit:   "µs",
+			peer:   "ours with 1,000",
+			target: ratioAtMost(most),
+			both:   r.both(func(m policyEvents) (float64, float64) { return m.many[i], m.few[i] }),
+		})
 	}
-	return append(all, row{area: "netpolicy", work: manyPolicies.String() + ": full program, an element", unit: "µs", peer: "ours with 1,000",
-		target: ratioAtMost(1), both: r.both(func(m policyEvents) (float64, float64) { return m.program, m.fewProgram })})
+	return append(all, row{
+		area:   "netpolicy",
+		work:   manyPolicies.String() + ": full program, an element",
+		unit:   "µs",
+		peer:   "ours with 1,000",
+		target: ratioAtMost(1),
+		both:   r.both(func(m policyEvents) (float64, float64) { return m.program, m.fewProgram }),
+	})
 }
 
 // policyEvents holds microseconds: medians in the order of policyEventNames, and the time per element of a full sync.
@@ -76,12 +124,17 @@ var wholePolicies = policyShape{policies: 10_000, pods: 100_000, spaces: 100, bo
 // multiplied by four.
 func policyProgramRows() []row {
 	r := sharedRounds[policyProgram]{measure: measurePolicyProgram}
-	const both, fourfold = ", both directions and families: full program, ", chainFirewalls + ", ingress and IPv4 alone, × 4"
+	const both, fourfold = ", both directions and families: full program, ",
+		chainFirewalls + ", ingress and IPv4 alone, × 4"
 	return []row{
 		{area: "netpolicy", work: wholePolicies.String() + both + "an element", unit: "µs", peer: fourfold,
-			target: ratioAtMost(0.11), both: r.both(func(m policyProgram) (float64, float64) { return m.element, m.baselineElement })},
+			target: ratioAtMost(0.11), both: r.both(func(m policyProgram) (float64, float64) {
+				return m.element, m.baselineElement
+			})},
 		{area: "netpolicy", work: wholePolicies.String() + both + "a policy", unit: "µs", peer: fourfold,
-			target: ratioAtMost(0.25), both: r.both(func(m policyProgram) (float64, float64) { return m.policy, m.baselinePolicy })},
+			target: ratioAtMost(0.25), both: r.both(func(m policyProgram) (float64, float64) {
+				return m.policy, m.baselinePolicy
+			})},
 	}
 }
 
@@ -95,10 +148,24 @@ func policyStressRows() []row {
 		return row{area: "netpolicy", work: "stress: " + work, unit: unit, peer: peer, target: t, both: r.both(figures)}
 	}
 	return []row{
-		add("load from objects", "ms", "of it, matching selectors", ratioAtMost(2.9), func(m policyStress) (float64, float64) { return m.load, m.matched }),
-		{area: "netpolicy", work: "stress: kernel memory", unit: "MB", target: figureAtMost(128), ours: r.side(func(m policyStress) float64 { return m.memory })},
-		add("TCP connect, p50", "µs", tracked, ratioAtMost(1.2), func(m policyStress) (float64, float64) { return m.connect, m.none }),
-		{area: "netpolicy", work: "stress: one pod's labels changed, p50", unit: "µs", ours: r.side(func(m policyStress) float64 { return m.label })},
+		add("load from objects", "ms", "of it, matching selectors",
+			ratioAtMost(2.9), func(m policyStress) (float64, float64) { return m.load, m.matched }),
+		{
+			area:   "netpolicy",
+			work:   "stress: kernel memory",
+			unit:   "MB",
+			target: figureAtMost(128),
+			ours:   r.side(func(m policyStress) float64 { return m.memory }),
+		},
+		add("TCP connect, p50", "µs", tracked, ratioAtMost(1.2), func(m policyStress) (float64, float64) {
+			return m.connect, m.none
+		}),
+		{
+			area: "netpolicy",
+			work: "stress: one pod's labels changed, p50",
+			unit: "µs",
+			ours: r.side(func(m policyStress) float64 { return m.label }),
+		},
 	}
 }
 

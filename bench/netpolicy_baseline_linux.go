@@ -82,10 +82,18 @@ func (f *chainFirewall) loadPolicies(context.Context) error {
 	const batch = 200 // policies in a transaction
 	c := f.conn
 	c.AddTable(f.table)
-	pods := &nftables.Set{Table: f.table, Name: "pods", IsMap: true, KeyType: nftables.TypeIPAddr, DataType: nftables.TypeVerdict}
+	pods := &nftables.Set{
+		Table:    f.table,
+		Name:     "pods",
+		IsMap:    true,
+		KeyType:  nftables.TypeIPAddr,
+		DataType: nftables.TypeVerdict,
+	}
 	ports := &nftables.Set{Table: f.table, Name: "ports", KeyType: nftables.TypeInetService}
 	if err := errors.Join(c.AddSet(pods, nil), c.AddSet(ports, []nftables.SetElement{
-		{Key: binary.BigEndian.AppendUint16(nil, policyPortA)}, {Key: binary.BigEndian.AppendUint16(nil, policyPortB)}})); err != nil {
+		{Key: binary.BigEndian.AppendUint16(nil, policyPortA)},
+		{Key: binary.BigEndian.AppendUint16(nil, policyPortB)},
+	})); err != nil {
 		return err
 	}
 	var elements []nftables.SetElement
@@ -109,7 +117,11 @@ func (f *chainFirewall) loadPolicies(context.Context) error {
 			&expr.Lookup{SourceRegister: 1, SetName: ports.Name, SetID: ports.ID},
 			&expr.Verdict{Kind: expr.VerdictAccept},
 		}})
-		c.AddRule(&nftables.Rule{Table: f.table, Chain: chain, Exprs: []expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}}})
+		c.AddRule(&nftables.Rule{
+			Table: f.table,
+			Chain: chain,
+			Exprs: []expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}},
+		})
 		for _, pod := range f.selected[p] {
 			elements = append(elements, nftables.SetElement{Key: policyAddr(pod).AsSlice(),
 				VerdictData: &expr.Verdict{Kind: expr.VerdictGoto, Chain: chain.Name}})
@@ -183,9 +195,10 @@ func openNFT(ns *netns.NS) (*nftables.Conn, *os.File, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	c, err := nftables.New(nftables.AsLasting(), nftables.WithNetNSFd(int(f.Fd())), nftables.WithSockOptions(func(c *netlink.Conn) error {
-		return errors.Join(c.SetWriteBuffer(64<<20), c.SetReadBuffer(64<<20))
-	}))
+	c, err := nftables.New(nftables.AsLasting(), nftables.WithNetNSFd(int(f.Fd())),
+		nftables.WithSockOptions(func(c *netlink.Conn) error {
+			return errors.Join(c.SetWriteBuffer(64<<20), c.SetReadBuffer(64<<20))
+		}))
 	if err != nil {
 		return nil, nil, errors.Join(err, f.Close())
 	}

@@ -16,8 +16,16 @@ func policyDecideRows() []row {
 	return []row{
 		{area: "netpolicy", work: "Policies.Allowed under 100 policies of one namespace", unit: "µs",
 			ours: decides.side(func(d decisionCost) float64 { return d.few })},
-		{area: "netpolicy", work: "Policies.Allowed under 10,000 policies in 100 namespaces", unit: "µs", peer: "ours with 100",
-			target: ratioAtMost(5.6), both: decides.both(func(d decisionCost) (float64, float64) { return d.many, d.few })},
+		{
+			area:   "netpolicy",
+			work:   "Policies.Allowed under 10,000 policies in 100 namespaces",
+			unit:   "µs",
+			peer:   "ours with 100",
+			target: ratioAtMost(5.6),
+			both: decides.both(func(d decisionCost) (float64, float64) {
+				return d.many, d.few
+			}),
+		},
 		{area: "netpolicy", work: "Policies.Allowed under 10,000 policies, 4,096 decisions", unit: "allocations",
 			target: figureAtMost(0), ours: decides.side(func(d decisionCost) float64 { return d.allocations })},
 		{area: "netpolicy", work: "Matrix of 1,000 pods that all differ × 10 ports", unit: "ms", ours: policyMatrix},
@@ -45,7 +53,10 @@ func measureDecisions(context.Context) (d decisionCost, err error) {
 			if i%2 == 1 {
 				port = policyPortNone
 			}
-			f := netpolicy.Flow{Src: netip.AddrPortFrom(policyAddr(from), 1024), Dst: netip.AddrPortFrom(policyAddr(to), port)}
+			f := netpolicy.Flow{
+				Src: netip.AddrPortFrom(policyAddr(from), 1024),
+				Dst: netip.AddrPortFrom(policyAddr(to), port),
+			}
 			if allowed := p.Allowed(f).Allow; allowed != (port == policyPortA) && from != to {
 				return d, fmt.Errorf("%v: allowed is %v", f, allowed)
 			}
@@ -96,8 +107,10 @@ func policyDiff(context.Context) (took float64, err error) {
 		return 0, err
 	}
 	for i := range o.Policies {
-		o.Policies[i].Ingress = []netpolicy.Rule{{Peers: o.Policies[(i+manyPolicies.spaces)%manyPolicies.policies].Ingress[0].Peers,
-			Ports: []netpolicy.Port{{Port: policyPortA}, {Port: 8443}}}}
+		o.Policies[i].Ingress = []netpolicy.Rule{
+			{Peers: o.Policies[(i+manyPolicies.spaces)%manyPolicies.policies].Ingress[0].Peers,
+				Ports: []netpolicy.Port{{Port: policyPortA}, {Port: 8443}}},
+		}
 	}
 	now, err1 := netpolicy.New(w, o)
 	old, err := manyPolicies.compiledPolicies()

@@ -32,7 +32,8 @@ func measureRevocation(ctx context.Context) (worst float64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	g, err := newEnforcedNetwork(ctx, p, policyAddr(s.clientPodIndex()), policyAddr(s.serverPodIndex()), netpolicy.Config{Cut: true})
+	g, err := newEnforcedNetwork(ctx, p, policyAddr(s.clientPodIndex()), policyAddr(s.serverPodIndex()),
+		netpolicy.Config{Cut: true})
 	if err != nil {
 		return 0, err
 	}
@@ -78,8 +79,8 @@ const (
 	watchTakes = 10 * time.Millisecond // optimistic delay until a watch reports a new pod
 )
 
-// countLeakedPackets counts the forbidden packets that get through from a pod that starts sending before its link is up. If added is
-// false, the enforcer learns of the pod only through a watch.
+// countLeakedPackets counts the forbidden packets that get through from a pod that starts sending before its link is
+// up. If added is false, the enforcer learns of the pod only through a watch.
 func countLeakedPackets(added bool) measureFunc {
 	return func(ctx context.Context) (_ float64, err error) {
 		s := policyShape{policies: 10, pods: 10, spaces: 1}
@@ -91,7 +92,8 @@ func countLeakedPackets(added bool) measureFunc {
 		if err != nil {
 			return 0, err
 		}
-		g, err := newEnforcedNetwork(ctx, known, policyAddr(s.clientPodIndex()), policyAddr(s.serverPodIndex()), netpolicy.Config{})
+		g, err := newEnforcedNetwork(ctx, known, policyAddr(s.clientPodIndex()), policyAddr(s.serverPodIndex()),
+			netpolicy.Config{})
 		if err != nil {
 			return 0, err
 		}
@@ -102,10 +104,17 @@ func countLeakedPackets(added bool) measureFunc {
 		if err != nil {
 			return 0, err
 		}
-		o.Policies = append(o.Policies, netpolicy.NetworkPolicy{Namespace: late.Namespace, Name: "late", PodSelector: selects,
-			Types: []netpolicy.Direction{netpolicy.Egress}})
-		server := s.buildPod(s.serverPodIndex(), s.serverPodIndex()).Name // not a pod either, so that nothing else blocks the packets
-		w.Pods = slices.DeleteFunc(w.Pods, func(p clusterparts.Pod) bool { return p.Name == late.Name || p.Name == server })
+		o.Policies = append(o.Policies, netpolicy.NetworkPolicy{
+			Namespace:   late.Namespace,
+			Name:        "late",
+			PodSelector: selects,
+			Types:       []netpolicy.Direction{netpolicy.Egress},
+		})
+		// Not a pod either, so that nothing else blocks the packets.
+		server := s.buildPod(s.serverPodIndex(), s.serverPodIndex()).Name
+		w.Pods = slices.DeleteFunc(w.Pods, func(p clusterparts.Pod) bool {
+			return p.Name == late.Name || p.Name == server
+		})
 		before, err1 := netpolicy.New(w, o)
 		w.Pods = append(w.Pods, late)
 		after, err2 := netpolicy.New(w, o)
@@ -173,7 +182,8 @@ func (g *routedNetwork) sendForbiddenPackets(ctx context.Context) (got *atomic.I
 		tick := time.NewTicker(50 * time.Microsecond)
 		defer tick.Stop()
 		for range tick.C {
-			if _, err := out.WriteTo([]byte("x"), net.UDPAddrFromAddrPort(to)); errors.Is(err, net.ErrClosed) { // else the link is down
+			if _, err := out.WriteTo([]byte("x"), net.UDPAddrFromAddrPort(to)); errors.Is(err, net.ErrClosed) {
+				// Else the link is down.
 				return
 			}
 		}

@@ -24,7 +24,9 @@ type enforcedNetwork struct {
 }
 
 // newEnforcedNetwork loads policies, and checks that one port is open and another is blocked.
-func newEnforcedNetwork(ctx context.Context, p *netpolicy.Policies, client, server netip.Addr, cfg netpolicy.Config) (_ *enforcedNetwork, err error) {
+func newEnforcedNetwork(
+	ctx context.Context, p *netpolicy.Policies, client, server netip.Addr, cfg netpolicy.Config,
+) (_ *enforcedNetwork, err error) {
 	ground, err := newRoutedNetwork(client, server)
 	if err != nil {
 		return nil, err
@@ -58,7 +60,8 @@ func (g *enforcedNetwork) close() (err error) {
 	return errors.Join(err, g.routedNetwork.close())
 }
 
-// newConntrackNetwork has no policy, but tracks connections, as any host does that has a stateful firewall or a service proxy.
+// newConntrackNetwork has no policy, but tracks connections, as any host does that has a stateful firewall or a service
+// proxy.
 func newConntrackNetwork() (_ *routedNetwork, err error) {
 	g, err := newRoutedNetwork(policyAddr(1), policyAddr(2))
 	if err != nil {
@@ -89,7 +92,8 @@ func measurePolicyPath(ctx context.Context) (m policyPath, err error) {
 		if err != nil {
 			return m, err
 		}
-		g, err := newEnforcedNetwork(ctx, p, policyAddr(s.clientPodIndex()), policyAddr(s.serverPodIndex()), netpolicy.Config{})
+		g, err := newEnforcedNetwork(ctx, p, policyAddr(s.clientPodIndex()), policyAddr(s.serverPodIndex()),
+			netpolicy.Config{})
 		if err != nil {
 			return m, err
 		}
@@ -112,8 +116,8 @@ func measurePolicyPath(ctx context.Context) (m policyPath, err error) {
 // A transfer goes one way and is answered by one byte.
 const transfer = 1 << 20
 
-// measureThroughputs returns the MB/s of an established connection through each network, measured alternately. It takes the 90th
-// percentile, because other programs can only slow a transfer down.
+// measureThroughputs returns the MB/s of an established connection through each network, measured alternately. It takes
+// the 90th percentile, because other programs can only slow a transfer down.
 func measureThroughputs(ctx context.Context, ours, theirs *routedNetwork) (o, t float64, err error) {
 	const turns = 500
 	var speeds [2][]float64
@@ -253,7 +257,8 @@ func newChurnFixture(ctx context.Context, s policyShape) (*churnFixture, error) 
 		return nil, err
 	}
 	c.extra.Name, c.extra.Ingress[0].Ports = "extra", []netpolicy.Port{{Port: 9000}}
-	c.enforcedNetwork, err = newEnforcedNetwork(ctx, c.tracker.Policies(), policyAddr(s.clientPodIndex()), policyAddr(s.serverPodIndex()), netpolicy.Config{})
+	c.enforcedNetwork, err = newEnforcedNetwork(ctx, c.tracker.Policies(), policyAddr(s.clientPodIndex()),
+		policyAddr(s.serverPodIndex()), netpolicy.Config{})
 	return c, err
 }
 
@@ -261,7 +266,8 @@ func largeNamespace(team int) clusterparts.Namespace {
 	return clusterparts.Namespace{Name: "crowd", Labels: clusterparts.Labels{"team": fmt.Sprint(team)}}
 }
 
-// changesOfIteration returns the changes of iteration i, in the order of policyEventNames. Slow ones are skipped in some iterations.
+// changesOfIteration returns the changes of iteration i, in the order of policyEventNames. Slow ones are skipped in
+// some iterations.
 func (c *churnFixture) changesOfIteration(i int) [len(policyEventNames)]func() error {
 	pod := i * (c.shape.pods / changes)
 	events := [len(policyEventNames)]func() error{
@@ -275,14 +281,15 @@ func (c *churnFixture) changesOfIteration(i int) [len(policyEventNames)]func() e
 	return events
 }
 
-// measurePolicyProgram times a full sync with selectors already matched. The baseline programs only one direction and one IP
-// family.
+// measurePolicyProgram times a full sync with selectors already matched. The baseline programs only one direction and
+// one IP family.
 func measurePolicyProgram(ctx context.Context) (m policyProgram, err error) {
 	p, err := wholePolicies.compiledPolicies()
 	if err != nil {
 		return m, err
 	}
-	g, err := newEnforcedNetwork(ctx, p, policyAddr(wholePolicies.clientPodIndex()), policyAddr(wholePolicies.serverPodIndex()), netpolicy.Config{})
+	g, err := newEnforcedNetwork(ctx, p, policyAddr(wholePolicies.clientPodIndex()),
+		policyAddr(wholePolicies.serverPodIndex()), netpolicy.Config{})
 	if err != nil {
 		return m, err
 	}
@@ -299,7 +306,8 @@ func measurePolicyProgram(ctx context.Context) (m policyProgram, err error) {
 		return m, err
 	}
 	took := 4 * toMicros(w.loaded)
-	m.baselinePolicy, m.baselineElement = took/float64(wholePolicies.policies), took/float64(4*w.firewall.(prematchedFirewall).elements)
+	m.baselinePolicy = took / float64(wholePolicies.policies)
+	m.baselineElement = took / float64(4*w.firewall.(prematchedFirewall).elements)
 	return m, w.close()
 }
 
@@ -332,7 +340,8 @@ func measurePolicyStress(ctx context.Context) (m policyStress, err error) {
 	if err != nil {
 		return m, err
 	}
-	g, err := newEnforcedNetwork(ctx, t.Policies(), policyAddr(stressClient), policyAddr(stressServer), netpolicy.Config{})
+	g, err := newEnforcedNetwork(ctx, t.Policies(), policyAddr(stressClient), policyAddr(stressServer),
+		netpolicy.Config{})
 	if err != nil {
 		return m, err
 	}
@@ -349,7 +358,8 @@ func measurePolicyStress(ctx context.Context) (m policyStress, err error) {
 	m.label, err = medianCallMicros(changes, func(i int) error {
 		n := i * (len(w.Pods) / changes)
 		p := w.Pods[n]
-		p.Labels = clusterparts.Labels{"app": p.Labels["app"], "kind": w.Pods[(n+100)%len(w.Pods)].Labels["kind"]} // as the next one there
+		// As the next one there.
+		p.Labels = clusterparts.Labels{"app": p.Labels["app"], "kind": w.Pods[(n+100)%len(w.Pods)].Labels["kind"]}
 		return errors.Join(t.SetPod(p), g.enforcer.Apply(ctx, t.Policies()))
 	})
 	return m, err

@@ -67,8 +67,14 @@ func (s policyShape) buildPolicy(p int) (netpolicy.NetworkPolicy, error) {
 		for n := range policyPeers {
 			ends = append(ends, fmt.Sprint("p", end(p, n)))
 		}
-		pods, err := clusterparts.NewSelector(nil, clusterparts.Requirement{Key: "peer", Operator: clusterparts.OpIn, Values: ends})
-		return []netpolicy.Rule{{Peers: []netpolicy.Peer{{Pods: pods}}, Ports: []netpolicy.Port{{Port: policyPortA}, {Port: policyPortB}}}}, err
+		pods, err := clusterparts.NewSelector(nil, clusterparts.Requirement{
+			Key:      "peer",
+			Operator: clusterparts.OpIn,
+			Values:   ends,
+		})
+		return []netpolicy.Rule{
+			{Peers: []netpolicy.Peer{{Pods: pods}}, Ports: []netpolicy.Port{{Port: policyPortA}, {Port: policyPortB}}},
+		}, err
 	}
 	selects, err1 := clusterparts.NewSelector(clusterparts.Labels{"app": fmt.Sprint("a", p)})
 	in, err2 := rules(s.peerPodIndex)
@@ -149,9 +155,9 @@ const (
 	stressClient   = stressPods - 2
 )
 
-// stressWorkload returns a deliberately hard workload: 10,000 pods of 2,000 kinds; 1,000 policies that each allow a fifth of all
-// kinds in any namespace and one of 200 overlapping CIDR blocks with exceptions; and cluster policies before and after them,
-// for all pods and both directions.
+// stressWorkload returns a deliberately hard workload: 10,000 pods of 2,000 kinds; 1,000 policies that each allow a
+// fifth of all kinds in any namespace and one of 200 overlapping CIDR blocks with exceptions; and cluster policies
+// before and after them, for all pods and both directions.
 func stressWorkload() (w netpolicy.World, o netpolicy.Objects, err error) {
 	selector := func(labels clusterparts.Labels, in ...clusterparts.Requirement) *clusterparts.Selector {
 		s, e := clusterparts.NewSelector(labels, in...)
@@ -160,11 +166,21 @@ func stressWorkload() (w netpolicy.World, o netpolicy.Objects, err error) {
 	}
 	all := selector(nil)
 	for i := range 100 {
-		w.Namespaces = append(w.Namespaces, clusterparts.Namespace{Name: fmt.Sprint("n", i), Labels: clusterparts.Labels{"team": fmt.Sprint(i % 10)}})
+		w.Namespaces = append(w.Namespaces, clusterparts.Namespace{
+			Name:   fmt.Sprint("n", i),
+			Labels: clusterparts.Labels{"team": fmt.Sprint(i % 10)},
+		})
 	}
 	for i := range stressPods {
-		w.Pods = append(w.Pods, clusterparts.Pod{Namespace: fmt.Sprint("n", i%100), Name: fmt.Sprint("p", i), Addrs: []netip.Addr{policyAddr(i)},
-			Labels: clusterparts.Labels{"app": fmt.Sprint("a", i%stressPolicies), "kind": fmt.Sprint("k", i%stressKinds)}})
+		w.Pods = append(w.Pods, clusterparts.Pod{
+			Namespace: fmt.Sprint("n", i%100),
+			Name:      fmt.Sprint("p", i),
+			Addrs:     []netip.Addr{policyAddr(i)},
+			Labels: clusterparts.Labels{
+				"app":  fmt.Sprint("a", i%stressPolicies),
+				"kind": fmt.Sprint("k", i%stressKinds),
+			},
+		})
 	}
 	for p := range stressPolicies {
 		r := rand.New(rand.NewPCG(1, uint64(p)))
@@ -176,12 +192,20 @@ func stressWorkload() (w netpolicy.World, o netpolicy.Objects, err error) {
 		}
 		from := selector(nil, clusterparts.Requirement{Key: "kind", Operator: clusterparts.OpIn, Values: kinds})
 		b := p % stressBlocks
-		block := netip.PrefixFrom(netip.AddrFrom4([4]byte{172, byte(16 + b%8), byte(b), 0}), 12+b%12).Masked() // of 1 M addresses to 512
+		// Of 1 M addresses to 512.
+		block := netip.PrefixFrom(netip.AddrFrom4([4]byte{172, byte(16 + b%8), byte(b), 0}), 12+b%12).Masked()
 		hole := netip.PrefixFrom(netip.AddrFrom4([4]byte{172, byte(16 + b%8), byte(b), 64}), 26)
-		o.Policies = append(o.Policies, netpolicy.NetworkPolicy{Namespace: fmt.Sprint("n", p%100), Name: fmt.Sprint("policy", p),
-			PodSelector: selector(clusterparts.Labels{"app": fmt.Sprint("a", p)}), Types: []netpolicy.Direction{netpolicy.Ingress},
+		o.Policies = append(o.Policies, netpolicy.NetworkPolicy{
+			Namespace:   fmt.Sprint("n", p%100),
+			Name:        fmt.Sprint("policy", p),
+			PodSelector: selector(clusterparts.Labels{"app": fmt.Sprint("a", p)}),
+			Types:       []netpolicy.Direction{netpolicy.Ingress},
 			Ingress: []netpolicy.Rule{{Ports: []netpolicy.Port{{Port: policyPortA}, {Port: policyPortB}},
-				Peers: []netpolicy.Peer{{Namespaces: all, Pods: from}, {Block: &netpolicy.Block{CIDR: block, Except: []netip.Prefix{hole}}}}}}})
+				Peers: []netpolicy.Peer{
+					{Namespaces: all, Pods: from},
+					{Block: &netpolicy.Block{CIDR: block, Except: []netip.Prefix{hole}}},
+				}}},
+		})
 	}
 	team := func(n int) []netpolicy.ClusterPeer {
 		return []netpolicy.ClusterPeer{{Namespaces: selector(clusterparts.Labels{"team": fmt.Sprint(n)})}}
@@ -200,7 +224,9 @@ func stressWorkload() (w netpolicy.World, o netpolicy.Objects, err error) {
 			}},
 		{Name: "baseline", Tier: netpolicy.Baseline, Subject: every,
 			Ingress: []netpolicy.ClusterRule{{Action: netpolicy.Deny, Peers: []netpolicy.ClusterPeer{every}}},
-			Egress:  []netpolicy.ClusterRule{{Action: netpolicy.Deny, Peers: team(3), Ports: []netpolicy.Port{{Port: 22}}}}},
+			Egress: []netpolicy.ClusterRule{
+				{Action: netpolicy.Deny, Peers: team(3), Ports: []netpolicy.Port{{Port: 22}}},
+			}},
 	}
 	return w, o, err
 }

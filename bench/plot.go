@@ -31,14 +31,16 @@ polyline { fill: none; stroke-width: 2 }
 `
 
 func wrapSVG(title string, wide, high int, body string) string {
-	return fmt.Sprintf(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" width="%d" height="%d" role="img">`+"\n", wide, high, wide, high) +
+	return fmt.Sprintf(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" width="%d" height="%d" role="img">`+
+		"\n", wide, high, wide, high) +
 		"<title>" + title + "</title>\n" + plotStyle + body + "</svg>\n"
 }
 
 // drawLegendEntry names the line of contender p.
 func drawLegendEntry(b *strings.Builder, p int, name string) {
 	x := plotLeft + p*170
-	fmt.Fprintf(b, `<polyline class="c%d" points="%d,16 %d,16"/><text class="title" x="%d" y="20">%s</text>`+"\n", p, x, x+22, x+28, name)
+	fmt.Fprintf(b, `<polyline class="c%d" points="%d,16 %d,16"/><text class="title" x="%d" y="20">%s</text>`+"\n", p, x,
+		x+22, x+28, name)
 }
 
 // drawGrid draws a panel's title and its vertical scale, from 0 to most.
@@ -46,7 +48,8 @@ func drawGrid(b *strings.Builder, x, y int, title string, most float64) {
 	fmt.Fprintf(b, `<text class="title" x="%d" y="%d">%s</text>`+"\n", x, y-10, title)
 	for i := range 3 {
 		at := y + axisHeight*i/2
-		fmt.Fprintf(b, `<line class="grid" x1="%d" y1="%d" x2="%d" y2="%d"/><text x="%d" y="%d" text-anchor="end">%s</text>`+"\n",
+		fmt.Fprintf(b,
+			`<line class="grid" x1="%d" y1="%d" x2="%d" y2="%d"/><text x="%d" y="%d" text-anchor="end">%s</text>`+"\n",
 			x, at, x+axisWidth, at, x-5, at+4, formatFigure(most*float64(2-i)/2))
 	}
 }

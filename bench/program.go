@@ -62,7 +62,8 @@ func runWork(ctx context.Context, path, work string, args ...string) (f contende
 	}
 	defer os.RemoveAll(dir) //nolint:errcheck // best-effort cleanup
 	file := filepath.Join(dir, "figures")
-	if text, err := exec.CommandContext(ctx, path, slices.Concat([]string{work, file}, args)...).CombinedOutput(); err != nil {
+	if text, err := exec.CommandContext(ctx, path,
+		slices.Concat([]string{work, file}, args)...).CombinedOutput(); err != nil {
 		return f, fmt.Errorf("%s %s: %w: %s", filepath.Base(path), work, err, outputTail(text))
 	}
 	text, err := os.ReadFile(file)
@@ -92,7 +93,11 @@ func startWorker(ctx context.Context, path, work string, args ...string) (*worke
 		return nil, err
 	}
 	data := filepath.Join(dir, "data")
-	t := &workerProcess{dir: dir, cmd: exec.CommandContext(ctx, path, slices.Concat([]string{work, filepath.Join(dir, "figures")}, args, []string{data})...)}
+	t := &workerProcess{
+		dir: dir,
+		cmd: exec.CommandContext(ctx, path,
+			slices.Concat([]string{work, filepath.Join(dir, "figures")}, args, []string{data})...),
+	}
 	t.cmd.Stderr = &t.wrong
 	ask, err1 := t.cmd.StdinPipe()
 	told, err2 := t.cmd.StdoutPipe()
@@ -157,7 +162,8 @@ func buildProgram(ctx context.Context, pkg string) (string, error) {
 		return "", err
 	}
 	out := filepath.Join(dir, strings.NewReplacer("/", "_", ".", "").Replace(pkg))
-	cmd := exec.CommandContext(ctx, "go", "build", "-C", pkg, "-trimpath", "-ldflags", "-s -w", "-o", out, ".") // in whichever module
+	// In whichever module.
+	cmd := exec.CommandContext(ctx, "go", "build", "-C", pkg, "-trimpath", "-ldflags", "-s -w", "-o", out, ".")
 	if text, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("building %s: %w: %s", pkg, err, outputTail(text))
 	}

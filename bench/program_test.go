@@ -10,7 +10,8 @@ import (
 
 func TestMissingProgram(t *testing.T) {
 	missing := filepath.Join(t.TempDir(), "none")
-	if _, err := runEmbed(t.Context(), missing); !errors.Is(err, errUnjudged) || !strings.Contains(err.Error(), "peers/build") {
+	_, err := runEmbed(t.Context(), missing)
+	if !errors.Is(err, errUnjudged) || !strings.Contains(err.Error(), "peers/build") {
 		t.Errorf("running what is not built: %v", err)
 	}
 	if _, err := fileSizeMB(missing); !errors.Is(err, errUnjudged) {
@@ -53,7 +54,8 @@ func TestTurnsOfProgram(t *testing.T) {
 	if _, err := startWorker(t.Context(), filepath.Join(t.TempDir(), "none"), "puts"); !errors.Is(err, errUnjudged) {
 		t.Errorf("starting what is not built: %v", err)
 	}
-	p, err := startWorker(t.Context(), fake(t, `test -d "$4" || exit 9; n=$3; echo $n; while read x; do n=$((n+1)); echo $n; done`), "puts", "41")
+	p, err := startWorker(t.Context(),
+		fake(t, `test -d "$4" || exit 9; n=$3; echo $n; while read x; do n=$((n+1)); echo $n; done`), "puts", "41")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +71,8 @@ func TestTurnsOfProgram(t *testing.T) {
 		t.Error("its directory is still there")
 	}
 
-	if _, err = startWorker(t.Context(), fake(t, `echo why >&2; exit 3`), "puts"); err == nil || !strings.Contains(err.Error(), "why") {
+	_, err = startWorker(t.Context(), fake(t, `echo why >&2; exit 3`), "puts")
+	if err == nil || !strings.Contains(err.Error(), "why") {
 		t.Errorf("a program that fails at once: %v", err)
 	}
 	p, err = startWorker(t.Context(), fake(t, `echo 1; read x; echo why >&2; exit 3`), "puts")

@@ -33,18 +33,44 @@ var raftstoreRows = []row{
 	getRow("linearizable get at the leader, 64 clients", etcdInProcess, 3, "gets", "gets-in-process"),
 	getRow("linearizable get through a follower, 64 clients", etcdByGRPC, 10, "gets-follower", "gets-follower"),
 	// From the return of a put at the leader until a watcher on a follower receives it, in an idle cluster.
-	{area: "raftstore", work: "idle: a follower has a put of the leader's, p50", unit: "ms", peer: "etcd 3.7.3 in process",
-		target: ratioAtMost(1.5), both: storeRound("seen-p50", "seen-p50", 1)},
-	{area: "raftstore", work: "idle: a follower has a put of the leader's, p99", unit: "ms", peer: "etcd 3.7.3 in process",
-		target: ratioAtMost(1.5), both: storeRound("seen-p99", "seen-p99", 1)},
+	{
+		area:   "raftstore",
+		work:   "idle: a follower has a put of the leader's, p50",
+		unit:   "ms",
+		peer:   "etcd 3.7.3 in process",
+		target: ratioAtMost(1.5),
+		both:   storeRound("seen-p50", "seen-p50", 1),
+	},
+	{
+		area:   "raftstore",
+		work:   "idle: a follower has a put of the leader's, p99",
+		unit:   "ms",
+		peer:   "etcd 3.7.3 in process",
+		target: ratioAtMost(1.5),
+		both:   storeRound("seen-p99", "seen-p99", 1),
+	},
 }
 
 func putRow(work, peer string, clients int, least float64, ours, theirs string) row {
-	return row{area: "raftstore", work: work, unit: "puts/s", peer: peer, target: ratioAtLeast(least), both: storeRound(ours, theirs, clients)}
+	return row{
+		area:   "raftstore",
+		work:   work,
+		unit:   "puts/s",
+		peer:   peer,
+		target: ratioAtLeast(least),
+		both:   storeRound(ours, theirs, clients),
+	}
 }
 
 func getRow(work, peer string, least float64, ours, theirs string) row {
-	return row{area: "raftstore", work: work, unit: "gets/s", peer: peer, target: ratioAtLeast(least), both: storeRound(ours, theirs, 64)}
+	return row{
+		area:   "raftstore",
+		work:   work,
+		unit:   "gets/s",
+		peer:   peer,
+		target: ratioAtLeast(least),
+		both:   storeRound(ours, theirs, 64),
+	}
 }
 
 // storeRound runs a workload in both programs alternately and returns the means of their figures.
@@ -70,7 +96,9 @@ type storeWork struct {
 	turn           time.Duration
 }
 
-func (w storeWork) runInTurns(ctx context.Context, ourPath, theirPath, theirWork string) (ours, theirs float64, err error) {
+func (w storeWork) runInTurns(
+	ctx context.Context, ourPath, theirPath, theirWork string,
+) (ours, theirs float64, err error) {
 	a, err := startWorker(ctx, ourPath, w.name, strconv.Itoa(w.clients), w.turn.String())
 	if err != nil {
 		return 0, 0, prefixError("ours", err)

@@ -27,7 +27,8 @@ func (r record) cells() []string {
 
 // isOf reports whether r is a result of the row. A row with a total appends a count to its work.
 func (r record) isOf(of row) bool {
-	return r.area == of.area && r.peer == of.peer && (r.work == of.work || of.total != nil && strings.HasPrefix(r.work, of.work+": "))
+	return r.area == of.area && r.peer == of.peer &&
+		(r.work == of.work || of.total != nil && strings.HasPrefix(r.work, of.work+": "))
 }
 
 func (r result) toRecord() record {
@@ -71,8 +72,8 @@ func describeRun(rounds int, args []string) string {
 	return fmt.Sprintf("%s, %s, %s, `%s`", time.Now().Format(time.DateOnly), count, describeMachine(), command)
 }
 
-// recordResults puts the results of a run into their areas' tables, in the order of all. A row that did not run, or could
-// not, keeps its record. Records of rows that are not in all are dropped.
+// recordResults puts the results of a run into their areas' tables, in the order of all. A row that did not run, or
+// could not, keeps its record. Records of rows that are not in all are dropped.
 func recordResults(docs string, all []row, results []result, run string) error {
 	var fresh []record
 	for _, res := range results {
@@ -92,7 +93,8 @@ func recordResults(docs string, all []row, results []result, run string) error {
 		var merged []record
 		newestFirst := slices.Concat(fresh, old)
 		for _, of := range all {
-			if i := slices.IndexFunc(newestFirst, func(r record) bool { return r.isOf(of) }); i >= 0 && of.area == area {
+			i := slices.IndexFunc(newestFirst, func(r record) bool { return r.isOf(of) })
+			if i >= 0 && of.area == area {
 				merged = append(merged, newestFirst[i])
 			}
 		}
@@ -160,11 +162,14 @@ func readAllRecords(docs string) (all []record, err error) {
 	return all, nil
 }
 
-// withoutRecordedMisses drops the results that have missed their target, where the record of their row has missed it too.
+// withoutRecordedMisses drops the results that have missed their target, where the record of their row has missed it
+// too.
 func withoutRecordedMisses(results []result, all []row, recorded []record) []result {
 	for _, of := range all {
 		if slices.ContainsFunc(recorded, func(r record) bool { return r.isOf(of) && r.verdict == string(missed) }) {
-			results = slices.DeleteFunc(results, func(r result) bool { return r.Verdict == missed && r.toRecord().isOf(of) })
+			results = slices.DeleteFunc(results, func(r result) bool {
+				return r.Verdict == missed && r.toRecord().isOf(of)
+			})
 		}
 	}
 	return results

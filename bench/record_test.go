@@ -53,13 +53,17 @@ func TestRecordResults(t *testing.T) {
 	expect(text, "# Benchmarks: dns\n", "## dns\n", "## dns-cache\n", second,
 		"| dns | first | 3 ms | 1 ms | p 1.0 | 3 × | ≥ 2 × | met | 3–3 × | 0.50 | 1 |\n"+third+"1 |\n\n1. Monday\n<!--")
 
-	// One row is replaced. The others stay with their run, also one that could not run, and so does text between the tables.
-	if err := os.WriteFile(file, []byte(strings.Replace(text, "<!-- dns-cache -->", "A remark.\n\n<!-- dns-cache -->", 1)), 0o600); err != nil {
+	// One row is replaced. The others stay with their run, also one that could not run, and so does text between the
+	// tables.
+	err := os.WriteFile(file, []byte(strings.Replace(text, "<!-- dns-cache -->", "A remark.\n\n<!-- dns-cache -->", 1)),
+		0o600)
+	if err != nil {
 		t.Fatal(err)
 	}
 	text = write("Tuesday", measure(0, 1), all[2].summarize(nil, nil, nil, errNoPeer))
 	expect(text, "## dns\n", "A remark.", second, "| first |",
-		"| dns | first | 1 ms | 1 ms | p 1.0 | 1 × | ≥ 2 × | missed | 1–1 × | 0.50 | 1 |\n"+third+"2 |\n\n1. Tuesday\n2. Monday\n<!--")
+		"| dns | first | 1 ms | 1 ms | p 1.0 | 1 × | ≥ 2 × | missed | 1–1 × | 0.50 | 1 |\n"+third+
+			"2 |\n\n1. Tuesday\n2. Monday\n<!--")
 	if again := write("Tuesday", measure(0, 1)); again != text {
 		t.Errorf("writing the same again changed the file:\n%s", again)
 	}
@@ -79,7 +83,11 @@ func TestRecordResults(t *testing.T) {
 }
 
 func TestOnlyARecordedMissIsExcused(t *testing.T) {
-	all := []row{{area: "dns", work: "slow", peer: "p"}, {area: "dns", work: "slow", peer: "q"}, {area: "dns", work: "new", peer: "p"}}
+	all := []row{
+		{area: "dns", work: "slow", peer: "p"},
+		{area: "dns", work: "slow", peer: "q"},
+		{area: "dns", work: "new", peer: "p"},
+	}
 	recorded := []record{
 		{area: "dns", work: "slow", peer: "p", verdict: string(missed)},
 		{area: "dns", work: "slow", peer: "q", verdict: string(met)},
@@ -98,7 +106,12 @@ func TestOnlyARecordedMissIsExcused(t *testing.T) {
 
 func TestDescribeRun(t *testing.T) {
 	got := describeRun(3, []string{"-write", "-run", "it's a|b", "dns"})
-	for _, want := range []string{time.Now().Format(time.DateOnly), "3 rounds", runtime.Version(), "`cd bench && go run . -write -run 'it'\\''s a|b' dns`"} {
+	for _, want := range []string{
+		time.Now().Format(time.DateOnly),
+		"3 rounds",
+		runtime.Version(),
+		"`cd bench && go run . -write -run 'it'\\''s a|b' dns`",
+	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in %q", want, got)
 		}
@@ -115,7 +128,8 @@ func TestRecordsHaveTheTargetsOfTheirRows(t *testing.T) {
 		if i := slices.IndexFunc(rows, r.isOf); i < 0 {
 			t.Errorf("%s: %q against %q is recorded, but is no row", r.area, r.work, r.peer)
 		} else if want := rows[i].target.format(rows[i].unit); r.target != want {
-			t.Errorf("%s: %q is recorded with the target %q, want %q: run it with -write", r.area, r.work, r.target, want)
+			t.Errorf("%s: %q is recorded with the target %q, want %q: run it with -write",
+				r.area, r.work, r.target, want)
 		}
 	}
 }

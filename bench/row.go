@@ -33,8 +33,8 @@ type row struct {
 	once         bool            // it takes too long for more than one round
 	prepare      func()          // if set, it is called for each chosen row before the first one runs
 
-	// total, if set, makes the figures sums over the rounds instead of medians. It receives both sums and returns text to
-	// append to the row's description, or an error if the run is inconclusive.
+	// total, if set, makes the figures sums over the rounds instead of medians. It receives both sums and returns text
+	// to append to the row's description, or an error if the run is inconclusive.
 	total func(ours, theirs float64) (counted string, err error)
 }
 
@@ -65,7 +65,8 @@ func (t target) judge(ours, ratio float64) verdict {
 	switch {
 	case t.kind == noTarget:
 		return measured
-	case t.kind == minRatio && ratio >= t.limit, t.kind == maxRatio && ratio <= t.limit, t.kind == maxFigure && ours <= t.limit:
+	case t.kind == minRatio && ratio >= t.limit, t.kind == maxRatio && ratio <= t.limit, t.kind == maxFigure &&
+		ours <= t.limit:
 		return met
 	}
 	return missed
@@ -96,14 +97,15 @@ const (
 
 // result is a row with its figures: medians or sums of the rounds. NaN and infinite values are omitted.
 type result struct {
-	Area    string    `json:"area"`
-	Work    string    `json:"work"`
-	Unit    string    `json:"unit"`
-	Peer    string    `json:"peer,omitempty"`
-	Ours    float64   `json:"ours"`
-	Theirs  *float64  `json:"theirs,omitempty"`
-	Ratio   *float64  `json:"ratio,omitempty"`  // ours/theirs
-	Spread  []float64 `json:"spread,omitempty"` // minimum and maximum of the ratio if the target is one, else of our figure
+	Area   string   `json:"area"`
+	Work   string   `json:"work"`
+	Unit   string   `json:"unit"`
+	Peer   string   `json:"peer,omitempty"`
+	Ours   float64  `json:"ours"`
+	Theirs *float64 `json:"theirs,omitempty"`
+	Ratio  *float64 `json:"ratio,omitempty"` // ours/theirs
+	// Minimum and maximum of the ratio if the target is one, else of our figure.
+	Spread  []float64 `json:"spread,omitempty"`
 	Rounds  int       `json:"rounds"`
 	Target  string    `json:"target,omitempty"`
 	Verdict verdict   `json:"verdict"`
@@ -158,8 +160,16 @@ func prefixError(who string, err error) error {
 
 // summarize builds the result from the completed rounds and the error, if any, that ended them.
 func (r row) summarize(ours, theirs, ratios []float64, err error) result {
-	res := result{Area: r.area, Work: r.work, Unit: r.unit, Peer: r.peer, Rounds: len(ours), Target: r.target.format(r.unit), Load: loadAverage(),
-		spreadIsRatio: r.target.isRatio()}
+	res := result{
+		Area:          r.area,
+		Work:          r.work,
+		Unit:          r.unit,
+		Peer:          r.peer,
+		Rounds:        len(ours),
+		Target:        r.target.format(r.unit),
+		Load:          loadAverage(),
+		spreadIsRatio: r.target.isRatio(),
+	}
 	if err != nil {
 		res.Verdict, res.Error = failed, err.Error()
 		if errors.Is(err, errUnjudged) {

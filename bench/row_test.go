@@ -57,7 +57,15 @@ func TestVerdicts(t *testing.T) {
 		{"ours cannot run here", ratioAtLeast(1), fails(errUnjudged), figures(1), unjudged, 0, math.NaN()},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			got := row{area: "a", work: "w", peer: "p 1.0", unit: "u", target: tt.target, ours: tt.ours, theirs: tt.theirs}.runRounds(t.Context(), 3)
+			got := row{
+				area:   "a",
+				work:   "w",
+				peer:   "p 1.0",
+				unit:   "u",
+				target: tt.target,
+				ours:   tt.ours,
+				theirs: tt.theirs,
+			}.runRounds(t.Context(), 3)
 			if got.Verdict != tt.want || got.Ours != tt.ours2 {
 				t.Errorf("%s with %v, want %s with %v", got.Verdict, got.Ours, tt.want, tt.ours2)
 			}
@@ -148,14 +156,20 @@ func testTimeLimit(t *testing.T) {
 
 // Every area has rows, and every target can be met, can be missed, and means the same on another machine.
 func TestRows(t *testing.T) {
-	if want := []string{"embed", "raftstore", "raftstore-watch", "raftstore-client", "raftstore-etcdapi", "raftstore-state", "membership", "membership-serf", "membership-paused", "scheduler", "service", "service-kube", "service-tracker", "dns", "netpolicy", "cluster", "gateway", "container", "apiserver", "fleet"}; !slices.Equal(areaNames(rows), want) {
+	want := []string{
+		"embed", "raftstore", "raftstore-watch", "raftstore-client", "raftstore-etcdapi", "raftstore-state",
+		"membership", "membership-serf", "membership-paused", "scheduler", "service", "service-kube", "service-tracker",
+		"dns", "netpolicy", "cluster", "gateway", "container", "apiserver", "fleet",
+	}
+	if !slices.Equal(areaNames(rows), want) {
 		t.Errorf("areas %v, want %v", areaNames(rows), want)
 	}
 	names := map[string]bool{}
 	for _, r := range rows {
 		name := r.area + ": " + r.work + ": " + r.peer
 		hasPeer := r.theirs != nil || r.both != nil
-		if r.work == "" || r.unit == "" || hasPeer != (r.peer != "") || r.target.isRatio() && !hasPeer || (r.ours == nil) == (r.both == nil) || names[name] {
+		if r.work == "" || r.unit == "" || hasPeer != (r.peer != "") || r.target.isRatio() && !hasPeer ||
+			(r.ours == nil) == (r.both == nil) || names[name] {
 			t.Errorf("%s: incomplete, or there twice", name)
 		}
 		names[name] = true
@@ -168,20 +182,32 @@ func TestRows(t *testing.T) {
 		}
 		isVirtual := slices.ContainsFunc(virtualRows, func(v row) bool { return v.area == r.area && v.work == r.work })
 		if r.target.kind == maxFigure && slices.Contains([]string{"ns", "µs", "ms", "s"}, r.unit) && !isVirtual {
-			t.Errorf("%s: the target is an absolute time; make it a ratio to something in the same run, or drop it", name)
+			t.Errorf("%s: the target is an absolute time; make it a ratio to something in the same run, or drop it",
+				name)
 		}
 	}
 }
 
 func TestChooseRows(t *testing.T) {
-	all := []row{{area: "a", work: "put", peer: "gRPC"}, {area: "a", work: "put", peer: "in process"}, {area: "a-b", work: "get"}, {area: "ab", work: "put"}}
+	all := []row{
+		{area: "a", work: "put", peer: "gRPC"},
+		{area: "a", work: "put", peer: "in process"},
+		{area: "a-b", work: "get"},
+		{area: "ab", work: "put"},
+	}
 	for _, tt := range []struct {
 		areas   []string
 		pattern string
 		want    int // rows; 0: an error
 	}{
-		{nil, "", 4}, {[]string{"a"}, "", 3}, {[]string{"a-b", "ab"}, "", 2}, {nil, "put", 3}, {[]string{"a"}, "put.*in process", 1},
-		{[]string{"c"}, "", 0}, {nil, "(", 0}, {[]string{"ab"}, "get", 0},
+		{nil, "", 4},
+		{[]string{"a"}, "", 3},
+		{[]string{"a-b", "ab"}, "", 2},
+		{nil, "put", 3},
+		{[]string{"a"}, "put.*in process", 1},
+		{[]string{"c"}, "", 0},
+		{nil, "(", 0},
+		{[]string{"ab"}, "get", 0},
 	} {
 		if got, err := chooseRows(all, tt.areas, tt.pattern); len(got) != tt.want || (err != nil) != (tt.want == 0) {
 			t.Errorf("%q, %q: %d rows, %v; want %d", tt.areas, tt.pattern, len(got), err, tt.want)
@@ -214,8 +240,11 @@ func TestTotal(t *testing.T) {
 		{figures(0, 0, 0), figures(0, 3, 0), "3", few, failed},
 	} {
 		got := row{area: "a", work: "w", unit: "u", peer: "p", target: figureAtMost(0), ours: c.ours, theirs: c.theirs,
-			total: func(_, theirs float64) (string, error) { return formatFigure(theirs) + " in all", c.err }}.runRounds(t.Context(), 3)
-		if want := "w: " + c.theirSum + " in all"; got.Verdict != c.want || got.Work != want || c.err == nil && formatFigure(*got.Theirs) != c.theirSum {
+			total: func(_, theirs float64) (string, error) {
+				return formatFigure(theirs) + " in all", c.err
+			}}.runRounds(t.Context(), 3)
+		want := "w: " + c.theirSum + " in all"
+		if got.Verdict != c.want || got.Work != want || c.err == nil && formatFigure(*got.Theirs) != c.theirSum {
 			t.Errorf("%+v, want %s and %q", got, c.want, want)
 		}
 	}

@@ -19,8 +19,8 @@ const (
 	kubeTurn  = time.Second
 )
 
-// Scheduling decisions only, without an API server. By default kube-scheduler considers 10 % of 5,000 nodes; ours always
-// considers all.
+// Scheduling decisions only, without an API server. By default kube-scheduler considers 10 % of 5,000 nodes; ours
+// always considers all.
 var schedulerRows = []row{
 	kubeRow("identical pods", "identical", 0, 1000),
 	kubeRow("identical pods; kube-scheduler looks at all nodes too", "identical", 100, 1000),
@@ -33,8 +33,13 @@ var schedulerRows = []row{
 }
 
 func kubeRow(work, kind string, percent int, least float64) row {
-	return row{area: "scheduler", work: "5,000 nodes: " + work, unit: "pods/s", peer: "kube-scheduler 1.37.0", target: ratioAtLeast(least),
-		ours: func(context.Context) (float64, error) { return placeFor(kind, kubeTurn/2) },
+	return row{
+		area:   "scheduler",
+		work:   "5,000 nodes: " + work,
+		unit:   "pods/s",
+		peer:   "kube-scheduler 1.37.0",
+		target: ratioAtLeast(least),
+		ours:   func(context.Context) (float64, error) { return placeFor(kind, kubeTurn/2) },
 		theirs: func(ctx context.Context) (_ float64, err error) {
 			t, err := startWorker(ctx, peerPath("kube"), "place", kind, strconv.Itoa(percent), kubeTurn.String())
 			if err != nil {
@@ -42,7 +47,8 @@ func kubeRow(work, kind string, percent int, least float64) row {
 			}
 			defer func() { err = errors.Join(err, t.close()) }()
 			return t.runTurn()
-		}}
+		},
+	}
 }
 
 // placeFor schedules pods for d and returns pods per second. Creating the pods is not timed; cluster changes are.
@@ -94,8 +100,16 @@ func placeFor(kind string, d time.Duration) (float64, error) {
 
 func kubeNode(i, version int) scheduler.Node {
 	n := contender.PlaceNodeOf(i)
-	node := scheduler.Node{Name: n.Name, Allocatable: scheduler.Resources{"cpu": n.CPU, "memory": n.Memory, "pods": 110},
-		Labels: clusterparts.Labels{clusterparts.LabelHostname: n.Name, clusterparts.LabelZone: n.Zone, "disk": n.Disk, "version": strconv.Itoa(version)}}
+	node := scheduler.Node{
+		Name:        n.Name,
+		Allocatable: scheduler.Resources{"cpu": n.CPU, "memory": n.Memory, "pods": 110},
+		Labels: clusterparts.Labels{
+			clusterparts.LabelHostname: n.Name,
+			clusterparts.LabelZone:     n.Zone,
+			"disk":                     n.Disk,
+			"version":                  strconv.Itoa(version),
+		},
+	}
 	if n.Taint {
 		node.Taints = []scheduler.Taint{{Key: "dedicated", Value: "x", Effect: scheduler.NoSchedule}}
 	}
@@ -103,13 +117,20 @@ func kubeNode(i, version int) scheduler.Node {
 }
 
 func kubePod(p contender.PlacePod) scheduler.Pod {
-	pod := scheduler.Pod{Namespace: "default", Name: p.Name, Labels: clusterparts.Labels{"app": p.App}, Requests: scheduler.Resources{"cpu": p.CPU, "memory": p.Memory}}
+	pod := scheduler.Pod{
+		Namespace: "default",
+		Name:      p.Name,
+		Labels:    clusterparts.Labels{"app": p.App},
+		Requests:  scheduler.Resources{"cpu": p.CPU, "memory": p.Memory},
+	}
 	same, err := clusterparts.NewSelector(pod.Labels)
 	if err != nil {
 		panic(err) // the generated objects are valid
 	}
 	if p.Disk != "" {
-		pod.NodeAffinity = []scheduler.NodeTerm{{Labels: []clusterparts.Requirement{{Key: "disk", Operator: clusterparts.OpIn, Values: []string{p.Disk}}}}}
+		pod.NodeAffinity = []scheduler.NodeTerm{
+			{Labels: []clusterparts.Requirement{{Key: "disk", Operator: clusterparts.OpIn, Values: []string{p.Disk}}}},
+		}
 	}
 	if p.Tolerates {
 		pod.Tolerations = []scheduler.Toleration{{Key: "dedicated", Operator: scheduler.OpExists}}

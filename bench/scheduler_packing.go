@@ -39,8 +39,8 @@ type packingResult struct {
 	fileOrder allocationCurves   // kept out of the means, because a file may be sorted
 }
 
-// runPacking replays the traces in a directory under each policy, and writes table and plot. It fails if Packing is behind
-// another policy at any load in any order.
+// runPacking replays the traces in a directory under each policy, and writes table and plot. It fails if Packing is
+// behind another policy at any load in any order.
 func runPacking(ctx context.Context, docs, traces string) error {
 	traces, err := filepath.Abs(traces)
 	if err != nil {
@@ -57,7 +57,8 @@ func runPacking(ctx context.Context, docs, traces string) error {
 	}
 	var missed error
 	for _, r := range results {
-		if lead := min(leastLead(firstLoad, lastLoad, r.orders...), leastLead(firstLoad, lastLoad, r.fileOrder)); lead < 0 {
+		lead := min(leastLead(firstLoad, lastLoad, r.orders...), leastLead(firstLoad, lastLoad, r.fileOrder))
+		if lead < 0 {
 			missed = errors.Join(missed, fmt.Errorf("%s: Packing is up to %.3g points behind", r.list, -lead))
 		}
 	}
@@ -82,8 +83,10 @@ func replayOrders(ctx context.Context, traces, list string) (packingResult, erro
 // replayTrace runs examples/place on one order of a pod list.
 func replayTrace(ctx context.Context, traces, list string, seed int) (curves allocationCurves, err error) {
 	var printed bytes.Buffer
-	cmd := exec.CommandContext(ctx, "go", "run", "./examples/place", "replay", "-o", "json", "-seeds", "1", "-seed", strconv.Itoa(seed),
-		"-policy", strings.Join(packingPolicies[:], ","), "-nodes", filepath.Join(traces, "openb_node_list_gpu_node.csv.gz"),
+	cmd := exec.CommandContext(ctx, "go", "run", "./examples/place", "replay", "-o", "json", "-seeds", "1",
+		"-seed", strconv.Itoa(seed),
+		"-policy", strings.Join(packingPolicies[:], ","),
+		"-nodes", filepath.Join(traces, "openb_node_list_gpu_node.csv.gz"),
 		"-pods", filepath.Join(traces, "openb_pod_list_"+list+".csv.gz"))
 	cmd.Dir, cmd.Stderr = "..", &printed
 	out, err := cmd.Output()
@@ -100,7 +103,8 @@ func replayTrace(ctx context.Context, traces, list string, seed int) (curves all
 			return curves, err
 		}
 		if line.Policy != policy || copy(curves[p][:], line.Allocated) <= lastLoad {
-			return curves, fmt.Errorf("got %d loads of %q, want %d of %q", len(line.Allocated), line.Policy, lastLoad+1, policy)
+			return curves, fmt.Errorf("got %d loads of %q, want %d of %q",
+				len(line.Allocated), line.Policy, lastLoad+1, policy)
 		}
 	}
 	return curves, nil
@@ -136,9 +140,12 @@ func formatPackingTable(results []packingResult) string {
 		b.WriteString("\n")
 	}
 	addLeadRow := func(list, title string, orders ...allocationCurves) {
-		addRow(list, title, "%+.2f", func(load int) float64 { return leastLead(max(firstLoad, load-loadStep+1), load, orders...) })
+		addRow(list, title, "%+.2f", func(load int) float64 {
+			return leastLead(max(firstLoad, load-loadStep+1), load, orders...)
+		})
 	}
-	fmt.Fprintf(&b, "## GPU packing\n\n%s, %d random orders of arrival, `cd bench && go run . -packing DIR`\n\n", time.Now().Format(time.DateOnly), len(results[0].orders))
+	fmt.Fprintf(&b, "## GPU packing\n\n%s, %d random orders of arrival, `cd bench && go run . -packing DIR`\n\n",
+		time.Now().Format(time.DateOnly), len(results[0].orders))
 	b.WriteString("![The table below, as lines over the load](packing.svg)\n\n" +
 		"Mean percentage of GPUs allocated, by the percentage requested. \"Least lead\" is that of Packing over the better of the\n" +
 		"other two, in the worst order and at the worst whole percent since the previous column. Its target is 0.\n\n")
@@ -171,9 +178,11 @@ func drawPackingPlot(results []packingResult) string {
 		drawLegendEntry(&b, p, policy)
 	}
 	const bottom = plotTop + axisHeight
-	fmt.Fprintf(&b, `<text x="%d" y="%d">GPUs requested, %% of the cluster. Lower lines are better.</text><text x="%[1]d" y="%[3]d">%s</text>`+"\n",
+	fmt.Fprintf(&b,
+		`<text x="%d" y="%d">GPUs requested, %% of the cluster. Lower lines are better.</text><text x="%[1]d" y="%[3]d">%s</text>`+"\n",
 		plotLeft, bottom+34, bottom+50, traceCredit)
-	return wrapSVG("GPUs that stay idle although requested, by load and policy", len(results)*panelWidth, bottom+60, b.String())
+	return wrapSVG("GPUs that stay idle although requested, by load and policy",
+		len(results)*panelWidth, bottom+60, b.String())
 }
 
 func (r packingResult) meanIdle(policy, load int) float64 {
@@ -189,7 +198,8 @@ func (r packingResult) drawIdlePanel(b *strings.Builder, x, y int, most float64)
 	for p := len(packingPolicies) - 1; p >= 0; p-- { // Packing on top
 		var points []string
 		for load := firstLoad; load <= lastLoad; load++ {
-			points = append(points, fmt.Sprintf("%.1f,%.1f", along(load), float64(y)+axisHeight*(1-r.meanIdle(p, load)/most)))
+			points = append(points, fmt.Sprintf("%.1f,%.1f", along(load),
+				float64(y)+axisHeight*(1-r.meanIdle(p, load)/most)))
 		}
 		fmt.Fprintf(b, `<polyline class="c%d" points="%s"/>`+"\n", p, strings.Join(points, " "))
 	}

@@ -32,10 +32,12 @@ func TestPackingReport(t *testing.T) {
 		} `xml:"polyline"`
 	}
 	svg := drawPackingPlot([]packingResult{r})
-	if err := xml.Unmarshal([]byte(svg), &plot); err != nil || len(plot.Lines) != 2*len(packingPolicies) || !strings.Contains(svg, traceCredit) {
+	err := xml.Unmarshal([]byte(svg), &plot)
+	if err != nil || len(plot.Lines) != 2*len(packingPolicies) || !strings.Contains(svg, traceCredit) {
 		t.Fatalf("%v in:\n%s", err, svg)
 	}
-	if bestFit := plot.Lines[0].Points; !strings.HasPrefix(bestFit, "40.0,182.0 ") || !strings.HasSuffix(bestFit, " 240.0,62.0") {
+	if bestFit := plot.Lines[0].Points; !strings.HasPrefix(bestFit, "40.0,182.0 ") ||
+		!strings.HasSuffix(bestFit, " 240.0,62.0") {
 		t.Errorf("BestFit does not run from the lower left corner to the upper right: %s", bestFit)
 	}
 	empty := packingResult{orders: make([]allocationCurves, 1)}

@@ -36,7 +36,10 @@ func connectsSpread(ctx context.Context) (_ float64, err error) {
 	}
 	defer func() { err = errors.Join(err, stop()) }()
 	const connects = 100_000
-	if _, err := (tcpClient{w.ns, netip.AddrPortFrom(contender.ServiceVIP(0), contender.ServicePort)}).timeConnects(connects); err != nil {
+	if _, err := (tcpClient{
+		w.ns,
+		netip.AddrPortFrom(contender.ServiceVIP(0), contender.ServicePort),
+	}).timeConnects(connects); err != nil {
 		return 0, err
 	}
 	chi, want := 0.0, float64(connects)/float64(len(at))
@@ -144,8 +147,8 @@ func changeUntil(ctx context.Context, change func(i int) error) (int, error) {
 	}
 }
 
-// removeGuardRules removes the rules for packets that pick a slot that was just removed or is being replaced. What remains is a plain
-// load balancer: all slots are in one map, and a packet that misses it passes untranslated.
+// removeGuardRules removes the rules for packets that pick a slot that was just removed or is being replaced. What
+// remains is a plain load balancer: all slots are in one map, and a packet that misses it passes untranslated.
 func removeGuardRules(ctx context.Context, netns string) error {
 	c, err := nft.Open(nft.Config{NetNS: netns, Table: nft.ProxyTable})
 	if err != nil {
@@ -166,10 +169,13 @@ func removeGuardRules(ctx context.Context, netns string) error {
 		}
 		if slots > 0 {
 			draw := append(nft.IPv4.Match(), nft.RandomBelow(slots, nft.R15))
-			d.AddRules = append(d.AddRules, nft.RuleAdd{Chain: chain.Name, Rule: nft.Rule{ID: "any", Exprs: slices.Concat(draw, nft.Move(nft.R15, nft.R3, nft.Mark), []nft.Expr{
-				nft.IPv4.DstAddr(nft.R0), nft.LoadMeta(nft.L4Proto, nft.R1), nft.DstPort(nft.R2),
-				nft.MapGet("slots4", nft.R0, nft.R8), nft.IPv4.DNAT(nft.R8, nft.R9),
-			})}})
+			d.AddRules = append(d.AddRules, nft.RuleAdd{
+				Chain: chain.Name,
+				Rule: nft.Rule{ID: "any", Exprs: slices.Concat(draw, nft.Move(nft.R15, nft.R3, nft.Mark), []nft.Expr{
+					nft.IPv4.DstAddr(nft.R0), nft.LoadMeta(nft.L4Proto, nft.R1), nft.DstPort(nft.R2),
+					nft.MapGet("slots4", nft.R0, nft.R8), nft.IPv4.DNAT(nft.R8, nft.R9),
+				})},
+			})
 		}
 	}
 	front := nft.Bytes(nil).Addr(contender.ServiceVIP(services - 1)).Proto(unix.IPPROTO_TCP).Port(contender.ServicePort)

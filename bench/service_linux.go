@@ -129,9 +129,16 @@ func serviceOf(i int, endpoints []netip.Addr) clusterparts.Service {
 	slice := &clusterparts.EndpointSlice{Namespace: "default", Name: name, Service: name,
 		Ports: []clusterparts.EndpointPort{{Protocol: clusterparts.TCP, Port: contender.ServiceTarget}}}
 	for _, a := range endpoints {
-		slice.Endpoints = append(slice.Endpoints, clusterparts.Endpoint{Addr: a, Node: "node-2", Ready: true, Serving: true})
+		slice.Endpoints = append(slice.Endpoints, clusterparts.Endpoint{
+			Addr:    a,
+			Node:    "node-2",
+			Ready:   true,
+			Serving: true,
+		})
 	}
 	return clusterparts.Service{Namespace: "default", Name: name, VIPs: []netip.Addr{contender.ServiceVIP(i)},
-		Ports:  []clusterparts.ServicePort{{Protocol: clusterparts.TCP, Port: contender.ServicePort, TargetPort: contender.ServiceTarget}},
+		Ports: []clusterparts.ServicePort{
+			{Protocol: clusterparts.TCP, Port: contender.ServicePort, TargetPort: contender.ServiceTarget},
+		},
 		Slices: []*clusterparts.EndpointSlice{slice}}
 }

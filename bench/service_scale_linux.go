@@ -78,8 +78,8 @@ func measurePodConnects(ctx context.Context) (_ map[int][2]float64, err error) {
 	return out, nil
 }
 
-// newNodeWithPods creates a node with a proxy and two pods: the returned client, and a pod that serves the last service's
-// endpoints.
+// newNodeWithPods creates a node with a proxy and two pods: the returned client, and a pod that serves the last
+// service's endpoints.
 func newNodeWithPods(ctx context.Context, services int) (_ *netns.NS, stop func() error, err error) {
 	var all []func() error
 	stop = func() (err error) {
@@ -103,7 +103,9 @@ func newNodeWithPods(ctx context.Context, services int) (_ *netns.NS, stop func(
 	}
 	err = ns[0].Sysctl("net.ipv4.ip_forward", "1")
 	for i, pod := range ns[1:] {
-		link, node, addr := fmt.Sprint("pod", i), netip.AddrFrom4([4]byte{10, 1, byte(i), 1}), netip.AddrFrom4([4]byte{10, 1, byte(i), 2})
+		link := fmt.Sprint("pod", i)
+		node := netip.AddrFrom4([4]byte{10, 1, byte(i), 1})
+		addr := netip.AddrFrom4([4]byte{10, 1, byte(i), 2})
 		err = errors.Join(err, netns.Veth(ns[0], link, pod, "eth0"), ns[0].AddAddr(link, netip.PrefixFrom(node, 24)),
 			pod.AddAddr("eth0", netip.PrefixFrom(addr, 24)), pod.AddRoute(netip.MustParsePrefix("0.0.0.0/0"), node))
 		for _, a := range serviceAddrs(services-1, 0) {

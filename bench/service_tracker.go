@@ -20,12 +20,14 @@ const (
 	endpoints  = "one Endpoints object, k8s.io/api 0.37.0"
 )
 
-// trackerRows measure the time from one pod's change to the updated slice. They compare package service's tracker with the
-// reconciler of Kubernetes' endpoint slice controller, on the same pods, in memory, without API server, informers or work
-// queue.
+// trackerRows measure the time from one pod's change to the updated slice. They compare package service's tracker with
+// the reconciler of Kubernetes' endpoint slice controller, on the same pods, in memory, without API server, informers
+// or work queue.
 func trackerRows() (all []row) {
 	type tracking = contender.Tracking
-	add := func(work, unit, peer string, t target, ours, theirs *sharedRounds[tracking], figure func(tracking) float64) {
+	add := func(
+		work, unit, peer string, t target, ours, theirs *sharedRounds[tracking], figure func(tracking) float64,
+	) {
 		all = append(all, row{area: "service-tracker", work: work, unit: unit, peer: peer, target: t,
 			ours: ours.side(figure), theirs: theirs.side(figure)})
 	}
@@ -35,26 +37,34 @@ func trackerRows() (all []row) {
 	bytes := func(t tracking) float64 { return t.Bytes }
 	ours, theirs := map[int]*sharedRounds[tracking]{}, map[int]*sharedRounds[tracking]{}
 	for _, pods := range []int{100, 1_000, 5_000} {
-		ours[pods], theirs[pods] = &sharedRounds[tracking]{measure: trackOurs(1, pods)}, &sharedRounds[tracking]{measure: trackTheirs(1, pods)}
+		ours[pods] = &sharedRounds[tracking]{measure: trackOurs(1, pods)}
+		theirs[pods] = &sharedRounds[tracking]{measure: trackTheirs(1, pods)}
 	}
-	add("one pod of 1,000 changes, rate at p50", "changes/s", reconciler, ratioAtLeast(900), ours[1_000], theirs[1_000], rate)
+	add("one pod of 1,000 changes, rate at p50",
+		"changes/s", reconciler, ratioAtLeast(900), ours[1_000], theirs[1_000], rate)
 	add("one pod of 5,000 changes, p50", "µs", "ours with 100", ratioAtMost(1.2), ours[5_000], ours[100], micros)
-	add("one pod of 1,000 changes: slices written", "slices", reconciler, figureAtMost(1), ours[1_000], theirs[1_000], writes)
+	add("one pod of 1,000 changes: slices written",
+		"slices", reconciler, figureAtMost(1), ours[1_000], theirs[1_000], writes)
 	add("random life of 300 pods, 1,000 changes: slices written", "slices", reconciler+", mean of 3", ratioAtMost(1),
 		&sharedRounds[tracking]{measure: ourSliceWrites()}, &sharedRounds[tracking]{measure: peerSliceWrites()}, writes)
 
-	large, largeToo := &sharedRounds[tracking]{measure: trackOurs(10_000, 25)}, &sharedRounds[tracking]{measure: trackTheirs(10_000, 25)}
+	large := &sharedRounds[tracking]{measure: trackOurs(10_000, 25)}
+	largeToo := &sharedRounds[tracking]{measure: trackTheirs(10_000, 25)}
 	add("10,000 services × 25: one pod changes, p50", "µs", reconciler, ratioAtMost(0.04), large, largeToo, micros)
 	// Live heap with all pods, services and slices. Kubernetes' objects have more fields.
-	add("10,000 services × 25: memory", "MB", reconciler, figureAtMost(150), large, largeToo, func(t tracking) float64 { return t.HeapMB })
+	add("10,000 services × 25: memory", "MB", reconciler, figureAtMost(150), large, largeToo, func(t tracking) float64 {
+		return t.HeapMB
+	})
 
-	// Both sizes are in the protobuf that Kubernetes' watchers receive: the updated slice, or the service's whole Endpoints
-	// object, which has less detail per endpoint except for the pod's UID. It has no zones, so these are not counted.
+	// Both sizes are in the protobuf that Kubernetes' watchers receive: the updated slice, or the service's whole
+	// Endpoints object, which has less detail per endpoint except for the pod's UID. It has no zones, so these are not
+	// counted.
 	for _, of := range []struct {
 		pods int
 		less float64
 	}{{100, 1}, {1_000, 10}, {5_000, 50}} {
-		add("one pod of "+formatThousands(of.pods)+" changes: what a watcher gets", "B", endpoints, ratioAtMost(1/of.less),
+		add("one pod of "+formatThousands(of.pods)+" changes: what a watcher gets", "B", endpoints,
+			ratioAtMost(1/of.less),
 			ours[of.pods], theirs[of.pods], bytes)
 	}
 	return all
@@ -138,11 +148,18 @@ func newTracker(services, pods int) (*service.Tracker, error) {
 	for i := range 100 {
 		err = errors.Join(err, t.SetNode(clusterparts.Node{Name: contender.TrackedNode(i), Labels: zone}))
 	}
-	ports := []clusterparts.ServicePort{{Protocol: clusterparts.TCP, Port: contender.ServicePort, TargetPort: contender.ServiceTarget}}
+	ports := []clusterparts.ServicePort{
+		{Protocol: clusterparts.TCP, Port: contender.ServicePort, TargetPort: contender.ServiceTarget},
+	}
 	for s := range services {
 		name := fmt.Sprint("s", s)
-		err = errors.Join(err, t.SetService(clusterparts.Service{Namespace: "default", Name: name, Selector: clusterparts.Labels{"app": name},
-			VIPs: []netip.Addr{contender.ServiceVIP(s)}, Ports: ports}))
+		err = errors.Join(err, t.SetService(clusterparts.Service{
+			Namespace: "default",
+			Name:      name,
+			Selector:  clusterparts.Labels{"app": name},
+			VIPs:      []netip.Addr{contender.ServiceVIP(s)},
+			Ports:     ports,
+		}))
 		for n := range pods {
 			err = errors.Join(err, t.SetPod(podOf(s, contender.TrackedPod{Number: s*pods + n, Ready: true})))
 		}
@@ -151,9 +168,15 @@ func newTracker(services, pods int) (*service.Tracker, error) {
 }
 
 func podOf(service int, p contender.TrackedPod) clusterparts.Pod {
-	return clusterparts.Pod{Namespace: "default", Name: fmt.Sprintf("pod-%06d", p.Number), Node: contender.TrackedNode(p.Number),
-		Labels: clusterparts.Labels{"app": fmt.Sprint("s", service)}, Addrs: []netip.Addr{contender.TrackedPodAddr(p.Number)},
-		Ready: p.Ready, Terminating: p.Terminating}
+	return clusterparts.Pod{
+		Namespace:   "default",
+		Name:        fmt.Sprintf("pod-%06d", p.Number),
+		Node:        contender.TrackedNode(p.Number),
+		Labels:      clusterparts.Labels{"app": fmt.Sprint("s", service)},
+		Addrs:       []netip.Addr{contender.TrackedPodAddr(p.Number)},
+		Ready:       p.Ready,
+		Terminating: p.Terminating,
+	}
 }
 
 const lifePods, lifeChanges = 300, 1_000
@@ -185,7 +208,8 @@ func peerSliceWrites() func(context.Context) (contender.Tracking, error) {
 	seed := 0
 	return func(ctx context.Context) (contender.Tracking, error) {
 		seed++
-		f, err := runWork(ctx, peerPath("kube"), "life", strconv.Itoa(seed), strconv.Itoa(lifePods), strconv.Itoa(lifeChanges))
+		f, err := runWork(ctx, peerPath("kube"), "life", strconv.Itoa(seed), strconv.Itoa(lifePods),
+			strconv.Itoa(lifeChanges))
 		return f.Tracking, err
 	}
 }

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// sizes are the cluster sizes of -sizes, with the number of runs: gossip is random, but large clusters are slow to simulate.
+// sizes are the cluster sizes of -sizes, with the number of runs: gossip is random, but large clusters are slow to
+// simulate.
 var sizes = []struct{ members, rounds int }{{10, 5}, {30, 5}, {100, 3}, {300, 1}, {500, 1}}
 
 var sizePeers = []struct{ who, name string }{{"ours", "ours"}, {"memberlist", bareMemberlist}, {"serf", serfAgent}}
@@ -37,8 +38,8 @@ func newSizeResults() sizeResults {
 	return all
 }
 
-// runSizes compares the contenders at all sizes. It writes the results after each size, because the largest take as long as
-// all others.
+// runSizes compares the contenders at all sizes. It writes the results after each size, because the largest take as
+// long as all others.
 func runSizes(ctx context.Context, docs string) error {
 	all := newSizeResults()
 	for _, size := range sizes {
@@ -82,7 +83,8 @@ func (all sizeResults) writeTable(docs string) error {
 
 func (all sizeResults) formatMarkdown() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "## membership, by size\n\n%s, %s, `cd bench && go run . -sizes`\n\n", time.Now().Format(time.DateOnly), describeMachine())
+	fmt.Fprintf(&b, "## membership, by size\n\n%s, %s, `cd bench && go run . -sizes`\n\n",
+		time.Now().Format(time.DateOnly), describeMachine())
 	b.WriteString("| members | |")
 	line, done := "|---|---|", sizes[:len(all[0][0])]
 	for _, size := range done {

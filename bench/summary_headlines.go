@@ -102,8 +102,8 @@ func formatHeadlines(headlines []headline) string {
 // textWidth is enough for a text in plotStyle. The font is the reader's, so this allows for a wide one, DejaVu Sans.
 func textWidth(text string) float64 { return 6 * float64(utf8.RuneCountInString(text)) }
 
-// drawHeadlineChart returns an SVG with one horizontal bar per headline, on a logarithmic scale. Each column is as wide as its
-// longest label.
+// drawHeadlineChart returns an SVG with one horizontal bar per headline, on a logarithmic scale. Each column is as wide
+// as its longest label.
 func drawHeadlineChart(headlines []headline) string {
 	const top, rowHeight, titleX, gap, decadeWidth = 44, 20, 92, 8, 60
 	const title = "Ours relative to the peer (logarithmic scale; right is better)"
@@ -128,13 +128,16 @@ func drawHeadlineChart(headlines []headline) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, `<text class="title" x="%d" y="20">%s</text>`+"\n", gap, title)
 	for decade := range int(longestBar/decadeWidth) + 1 {
-		fmt.Fprintf(&b, `<path class="grid" d="M%.0f %dV%d"/><text x="%.0[1]f" y="%[4]d" text-anchor="middle">%s</text>`+"\n",
+		fmt.Fprintf(&b,
+			`<path class="grid" d="M%.0f %dV%d"/><text x="%.0[1]f" y="%[4]d" text-anchor="middle">%s</text>`+
+				"\n",
 			origin+float64(decade*decadeWidth), top, height, top-6, formatRatio(math.Pow10(decade)))
 	}
 	for i, h := range headlines {
 		fmt.Fprintf(&b, `<g transform="translate(0 %d)">`, top+i*rowHeight)
 		if i == 0 || h.part != headlines[i-1].part {
-			fmt.Fprintf(&b, `<path class="grid" d="M%d 0H%d"/><text class="title" x="%[1]d" y="14">%[3]s</text>`, gap, width-gap, h.part)
+			fmt.Fprintf(&b, `<path class="grid" d="M%d 0H%d"/><text class="title" x="%[1]d" y="14">%[3]s</text>`,
+				gap, width-gap, h.part)
 		}
 		fmt.Fprintf(&b, `<text x="%d" y="14">%s</text>`, titleX, h.title)
 		if h.peer == "" {
@@ -144,7 +147,8 @@ func drawHeadlineChart(headlines []headline) string {
 		text, class := h.describeAdvantage()
 		length := barLength(h)
 		fmt.Fprintf(&b, `<text x="%.0f" y="14">%s</text>`, peerX, h.peer)
-		fmt.Fprintf(&b, `<rect class="%s" x="%.1f" y="4" width="%.1f" height="12"/><text x="%.1f" y="14">%s</text></g>`+"\n",
+		fmt.Fprintf(&b, `<rect class="%s" x="%.1f" y="4" width="%.1f" height="12"/><text x="%.1f" y="14">%s</text></g>`+
+			"\n",
 			class, origin+min(length, 0), math.Abs(length), origin+max(length, 0)+5, text)
 	}
 	return wrapSVG(title, width, height, b.String())

@@ -40,11 +40,21 @@ func TestDescribeAdvantage(t *testing.T) {
 }
 
 func TestClaimQuotesExactlyOneRow(t *testing.T) {
-	claims := []claim{{"dns", "queries", "%s CoreDNS, in %s", []quote{timesBetter("dns", "^A ", "CoreDNS"), ourFigure("dns", "^A ")}}}
-	a := record{area: "dns", work: "A query", ours: "4.89 µs", peer: "CoreDNS 1.15", ratio: "0.137 ×", target: "≤ 0.2 ×"}
+	claims := []claim{
+		{"dns", "queries", "%s CoreDNS, in %s", []quote{timesBetter("dns", "^A ", "CoreDNS"), ourFigure("dns", "^A ")}},
+	}
+	a := record{
+		area:   "dns",
+		work:   "A query",
+		ours:   "4.89 µs",
+		peer:   "CoreDNS 1.15",
+		ratio:  "0.137 ×",
+		target: "≤ 0.2 ×",
+	}
 	other, broken := a, a
 	other.work, broken.ours = "AAAA query", ""
-	if got, err := formatClaims(claims, []record{other, a}); err != nil || !strings.HasSuffix(got, "| dns | queries | 7.3 × CoreDNS, in 4.89 µs |\n") {
+	got, err := formatClaims(claims, []record{other, a})
+	if err != nil || !strings.HasSuffix(got, "| dns | queries | 7.3 × CoreDNS, in 4.89 µs |\n") {
 		t.Errorf("got %q, %v", got, err)
 	}
 	for _, records := range [][]record{{other}, {a, a}, {broken}} {

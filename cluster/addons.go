@@ -17,47 +17,53 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Addon is an optional feature of a node, in a package that only its users import. One value may be given to several nodes.
+// Addon is an optional feature of a node, in a package that only its users import. One value may be given to several
+// nodes.
 type Addon struct {
-	// Name is unique among a node's addons: 1 to 32 lower-case letters, digits and underscores, a letter first. Required.
+	// Name is unique among a node's addons: 1 to 32 lower-case letters, digits and underscores, a letter first.
+	// Required.
 	Name string
-	// Open is called once by [Open], when the node's parts and tables exist and before it has joined the cluster. So it must not wait
-	// for the cluster, or close the node. Its error or panic is that of Open. Required.
+	// Open is called once by [Open], when the node's parts and tables exist and before it has joined the cluster. So it
+	// must not wait for the cluster, or close the node. Its error or panic is that of Open. Required.
 	Open func(*Node) (Attachment, error)
-	// RunImage is a runner that gets the pods with an Image, in place of Config.Run, and mounts their volumes. At most one addon has it.
-	// A pod that [Processes] has started before stays with that while it runs. A pod is first probed once the runner has called
-	// runner.Agent's HoldProbes and Started, or after 3 s without the first. Default: Config.Run gets all pods.
+	// RunImage is a runner that gets the pods with an Image, in place of Config.Run, and mounts their volumes. At most
+	// one addon has it. A pod that [Processes] has started before stays with that while it runs. A pod is first probed
+	// once the runner has called runner.Agent's HoldProbes and Started, or after 3 s without the first. Default:
+	// Config.Run gets all pods.
 	RunImage func(context.Context, Running) error
 }
 
-// Attachment is an addon on one node. Each field may be nil. A panic in one of its functions counts as an error, and ends nothing.
+// Attachment is an addon on one node. Each field may be nil. A panic in one of its functions counts as an error, and
+// ends nothing.
 type Attachment struct {
-	// Run works until ctx ends, when the node stops. If it returns earlier or panics, that is logged and it is called again, with
-	// backoff. It must not call [Node.Close], which waits for it.
+	// Run works until ctx ends, when the node stops. If it returns earlier or panics, that is logged and it is called
+	// again, with backoff. It must not call [Node.Close], which waits for it.
 	Run func(ctx context.Context) error
 	// Controller runs while this node leads, as those of Config.Controllers do.
 	Controller workload.Controller
 	// Steps prepare each pod of this node, after the node's own and those of the addons before.
 	Steps []runner.Step
-	// WaitRevision is for a data plane: it returns when the addon has reached a revision of the store, or when ctx ends. Any other
-	// error is logged, and it is asked again. Pods start and stop only when all nodes have reached their change, and a node that joins
-	// is ready only when it has caught up. Calls are concurrent.
+	// WaitRevision is for a data plane: it returns when the addon has reached a revision of the store, or when ctx
+	// ends. Any other error is logged, and it is asked again. Pods start and stop only when all nodes have reached
+	// their change, and a node that joins is ready only when it has caught up. Calls are concurrent.
 	WaitRevision func(ctx context.Context, rev uint64) error
-	// Serve gets each connection that a node makes with [Node.DialAddon]; from is that node's name. The connection is closed when Serve
-	// returns, and when ctx ends because the node stops. Calls are concurrent.
+	// Serve gets each connection that a node makes with [Node.DialAddon]; from is that node's name. The connection is
+	// closed when Serve returns, and when ctx ends because the node stops. Calls are concurrent.
 	Serve func(ctx context.Context, from string, c net.Conn)
 	// Tunnel carries the packets between the pods of different nodes.
 	Tunnel *Tunnel
-	// ServeWorker is the same on a server, for the connections of its workers. A worker may have been taken over: only its name is sure.
+	// ServeWorker is the same on a server, for the connections of its workers. A worker may have been taken over: only
+	// its name is sure.
 	ServeWorker func(ctx context.Context, worker string, c net.Conn)
-	// Stats returns a struct for [Stats].Addons, whose fields /metrics has as cluster_addon_NAME_…, by the rules of package prom. Calls
-	// are concurrent, and may come after Close.
+	// Stats returns a struct for [Stats].Addons, whose fields /metrics has as cluster_addon_NAME_…, by the rules of
+	// package prom. Calls are concurrent, and may come after Close.
 	Stats func() any
-	// Shutdown is called first of all by [Node.Shutdown] and by [Node.Leave], for the last addon first, while Run and the cluster still
-	// work. Its error or panic is theirs.
+	// Shutdown is called first of all by [Node.Shutdown] and by [Node.Leave], for the last addon first, while Run and
+	// the cluster still work. Its error or panic is theirs.
 	Shutdown func(ctx context.Context) error
-	// Close is called once, after the pods' runs and Run have returned and before the node's parts close, for the last addon first.
-	// Its error or panic is that of [Node.Close]. Only [LocalCluster.Close] calls the Undo of Steps after it.
+	// Close is called once, after the pods' runs and Run have returned and before the node's parts close, for the last
+	// addon first. Its error or panic is that of [Node.Close]. Only [LocalCluster.Close] calls the Undo of Steps after
+	// it.
 	Close func() error
 }
 
@@ -72,7 +78,8 @@ func validateAddons(errs *validation.FieldErrors, addons []Addon) {
 		path := fmt.Sprintf("Addons[%d].", i)
 		switch rest := strings.Trim(a.Name, "abcdefghijklmnopqrstuvwxyz0123456789_"); {
 		case a.Name == "" || len(a.Name) > 32 || rest != "" || a.Name[0] < 'a':
-			errs.Addf(path+"Name", "is %.40q; must be 1 to 32 lower-case letters, digits and underscores, a letter first", a.Name)
+			errs.Addf(path+"Name",
+				"is %.40q; must be 1 to 32 lower-case letters, digits and underscores, a letter first", a.Name)
 		case slices.ContainsFunc(addons[:i], func(other Addon) bool { return other.Name == a.Name }):
 			errs.Addf(path+"Name", "is %q again; must be unique", a.Name)
 		}
@@ -138,7 +145,11 @@ func (w *wiring) openAddons() error {
 		}
 		for i, step := range a.Steps {
 			if step.Name == "" {
-				return &clusterparts.FieldError{Object: "cluster.Attachment of " + a.name, Path: fmt.Sprintf("Steps[%d].Name", i), Reason: "is required"}
+				return &clusterparts.FieldError{
+					Object: "cluster.Attachment of " + a.name,
+					Path:   fmt.Sprintf("Steps[%d].Name", i),
+					Reason: "is required",
+				}
 			}
 			if w.agent != nil {
 				w.agent.AddStep(step)
@@ -151,7 +162,8 @@ func (w *wiring) openAddons() error {
 	return nil
 }
 
-// guardAddon wraps the functions that are called from many places. An addon that fails to wait has not reached the revision.
+// guardAddon wraps the functions that are called from many places. An addon that fails to wait has not reached the
+// revision.
 func (w *wiring) guardAddon(a *attachedAddon) {
 	if wait := a.WaitRevision; wait != nil {
 		a.WaitRevision = func(ctx context.Context, rev uint64) error {

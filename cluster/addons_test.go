@@ -189,29 +189,31 @@ func TestStepIsUndoneBeforeThePodMoves(t *testing.T) {
 			},
 		}}}, nil
 	}}
-	simulate(t, cluster.LocalConfig{Nodes: 4, Node: cluster.Config{Addons: []cluster.Addon{volume}}}, func(s *simulation) {
-		n := s.Node("n4")
-		check(t, n.Cordon(s.ctx, "n4"))
-		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{}))(t)
-		awaitMove := func(from string) (to string) {
-			s.within(failover, "it is ready", func() bool {
-				status := s.pod(n, "default/p").Status
-				to = status.Node
-				return status.Ready && to != from
-			})
-			return to
-		}
-		first := awaitMove("")
-		check(t, n.Drain(s.ctx, first))
-		second := awaitMove(first)
-		check(t, s.Node(second).Shutdown(s.ctx)) // the pod has not said that it ends with the node, and does not detach
-		third := awaitMove(second)
-		j.expect(t, "attach "+first, "detach "+first, "attach "+second, "detach "+second, "attach "+third)
-		check(t, s.Close())
-		if !slices.Contains(j.lines, "detach "+third) {
-			t.Error("the cluster is closed, and the step is not undone")
-		}
-	})
+	simulate(t, cluster.LocalConfig{Nodes: 4, Node: cluster.Config{Addons: []cluster.Addon{volume}}},
+		func(s *simulation) {
+			n := s.Node("n4")
+			check(t, n.Cordon(s.ctx, "n4"))
+			must(n.Pods.Put(s.ctx, "default/p", workload.Pod{}))(t)
+			awaitMove := func(from string) (to string) {
+				s.within(failover, "it is ready", func() bool {
+					status := s.pod(n, "default/p").Status
+					to = status.Node
+					return status.Ready && to != from
+				})
+				return to
+			}
+			first := awaitMove("")
+			check(t, n.Drain(s.ctx, first))
+			second := awaitMove(first)
+			// The pod has not said that it ends with the node, and does not detach.
+			check(t, s.Node(second).Shutdown(s.ctx))
+			third := awaitMove(second)
+			j.expect(t, "attach "+first, "detach "+first, "attach "+second, "detach "+second, "attach "+third)
+			check(t, s.Close())
+			if !slices.Contains(j.lines, "detach "+third) {
+				t.Error("the cluster is closed, and the step is not undone")
+			}
+		})
 }
 
 func TestPodsWaitForTheAddonsOfAllNodes(t *testing.T) {
@@ -241,7 +243,10 @@ func TestAddonRunsReportsAndCloses(t *testing.T) {
 	var j callLog
 	var runs atomic.Int32
 	addons := []cluster.Addon{
-		attach("first", cluster.Attachment{Stats: func() any { panic("a bug") }, Close: func() error { j.note("close first"); return nil }}),
+		attach("first", cluster.Attachment{
+			Stats: func() any { panic("a bug") },
+			Close: func() error { j.note("close first"); return nil },
+		}),
 		attach("second", cluster.Attachment{
 			Run: func(ctx context.Context) error {
 				if runs.Add(1) == 1 {
@@ -260,7 +265,9 @@ func TestAddonRunsReportsAndCloses(t *testing.T) {
 		n, metrics := s.Node("n1"), httptest.NewRecorder()
 		s.within(time.Second, "it is started again", func() bool { return runs.Load() == 2 })
 		n.Handler().ServeHTTP(metrics, httptest.NewRequest(http.MethodGet, "/metrics", nil))
-		if got := n.Stats().Addons; got["first"] != nil || got["second"] != (stats{7}) || !strings.Contains(metrics.Body.String(), "\ncluster_addon_second_requests_total 7\n") {
+		got := n.Stats().Addons
+		if got["first"] != nil || got["second"] != (stats{7}) ||
+			!strings.Contains(metrics.Body.String(), "\ncluster_addon_second_requests_total 7\n") {
 			t.Errorf("the stats are %v, and the metrics:\n%s", got, metrics.Body)
 		}
 		s.ignoreCloseError = true
@@ -279,27 +286,33 @@ func TestAddonThatFailsToWaitHoldsPodsBack(t *testing.T) {
 		}
 		return nil
 	}})
-	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Addons: []cluster.Addon{plane}}}, func(s *simulation) {
-		n := s.Node("n1")
-		s.rollOut(n, "default/web", webSet(1, "old"))
-		broken.Store(true)
-		must(n.Sets.Delete(s.ctx, "default/web"))(t)
-		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{Image: "new"}))(t)
-		runsOnly := func(image string) bool { runs := s.runs(); return len(runs) == 1 && runs[0].Image == image }
-		time.Sleep(time.Second)
-		if !runsOnly("old") {
-			t.Error("a pod has started or stopped")
-		}
-		if !slices.ContainsFunc(n.Events(), func(e cluster.Event) bool { return strings.Contains(e.Message, "addon=plane error=panic: a bug") }) {
-			t.Errorf("no event names the addon: %v", n.Events())
-		}
-		broken.Store(false)
-		s.within(failover, "the pods change", func() bool { return runsOnly("new") })
-	})
+	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Addons: []cluster.Addon{plane}}},
+		func(s *simulation) {
+			n := s.Node("n1")
+			s.rollOut(n, "default/web", webSet(1, "old"))
+			broken.Store(true)
+			must(n.Sets.Delete(s.ctx, "default/web"))(t)
+			must(n.Pods.Put(s.ctx, "default/p", workload.Pod{Image: "new"}))(t)
+			runsOnly := func(image string) bool { runs := s.runs(); return len(runs) == 1 && runs[0].Image == image }
+			time.Sleep(time.Second)
+			if !runsOnly("old") {
+				t.Error("a pod has started or stopped")
+			}
+			if !slices.ContainsFunc(n.Events(), func(e cluster.Event) bool {
+				return strings.Contains(e.Message, "addon=plane error=panic: a bug")
+			}) {
+				t.Errorf("no event names the addon: %v", n.Events())
+			}
+			broken.Store(false)
+			s.within(failover, "the pods change", func() bool { return runsOnly("new") })
+		})
 }
 
 func TestSlowStepIsNamedInTheStatus(t *testing.T) {
-	step := runner.Step{Name: "pull", Prepare: func(context.Context, *cluster.Running) error { time.Sleep(3 * time.Second); return nil }}
+	step := runner.Step{
+		Name:    "pull",
+		Prepare: func(context.Context, *cluster.Running) error { time.Sleep(3 * time.Second); return nil },
+	}
 	cfg := cluster.Config{Addons: []cluster.Addon{attach("images", cluster.Attachment{Steps: []runner.Step{step}})}}
 	cfg.Probe = func(context.Context, cluster.Running) error { return errors.New("not yet") }
 	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cfg}, func(s *simulation) {
@@ -329,7 +342,10 @@ func TestShutdownKeepsADetachedPodThatCannotBePrepared(t *testing.T) {
 		j.note("stopped")
 		return nil
 	}
-	cfg := cluster.Config{Run: run, Addons: []cluster.Addon{attach("mounts", cluster.Attachment{Steps: []runner.Step{step}})}}
+	cfg := cluster.Config{
+		Run:    run,
+		Addons: []cluster.Addon{attach("mounts", cluster.Attachment{Steps: []runner.Step{step}})},
+	}
 	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cfg}, func(s *simulation) {
 		s.rollOut(s.Node("n1"), "default/web", workload.Set{Replicas: 1})
 		for _, isBroken := range []bool{true, false} {
@@ -362,7 +378,9 @@ func TestFailingAddonClosesTheOthers(t *testing.T) {
 }
 
 func TestShutdownWithoutAMajorityWaitsForNoAddon(t *testing.T) {
-	waits := attach("waits", cluster.Attachment{Shutdown: func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }})
+	waits := attach("waits", cluster.Attachment{
+		Shutdown: func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
+	})
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Addons: []cluster.Addon{waits}}}, func(s *simulation) {
 		check(t, errors.Join(s.Node("n2").Close(), s.Node("n3").Close()))
 		began := time.Now()

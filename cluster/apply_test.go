@@ -66,36 +66,47 @@ func TestApplyRunsAShopAndDeleteRemovesIt(t *testing.T) {
 			}
 		}
 		want := []string{
-			"shop", "Deployment/shop/web spec.template.spec.containers[1] spec.template.spec.securityContext", "shop/web", "shop/web",
-			"HorizontalPodAutoscaler/shop/web", "StatefulSet/shop/db spec.template.spec.containers[0].volumeMounts", "DaemonSet/shop/logs",
-			"ReplicaSet/shop/cache", "Job/shop/migrate", "CronJob/shop/report", "shop/notes", "shop/shell spec.containers[0].tty",
+			"shop", "Deployment/shop/web spec.template.spec.containers[1] spec.template.spec.securityContext",
+			"shop/web", "shop/web",
+			"HorizontalPodAutoscaler/shop/web", "StatefulSet/shop/db spec.template.spec.containers[0].volumeMounts",
+			"DaemonSet/shop/logs",
+			"ReplicaSet/shop/cache", "Job/shop/migrate", "CronJob/shop/report", "shop/notes",
+			"shop/shell spec.containers[0].tty",
 			"shop/bank-1", "shop/db", "no-guests",
 		}
 		if !slices.Equal(got, want) {
 			t.Errorf("applied %q", got)
 		}
-		if replicas["Deployment"] != 3 || replicas["StatefulSet"] != 2 || replicas["DaemonSet"] != 3 || replicas["ReplicaSet"] != 1 {
+		if replicas["Deployment"] != 3 || replicas["StatefulSet"] != 2 || replicas["DaemonSet"] != 3 ||
+			replicas["ReplicaSet"] != 1 {
 			t.Errorf("replicas: %v", replicas)
 		}
 		s.within(time.Minute, "the service answers", func() bool {
 			name, _ := fetchName(s.ctx, n.Dialer, "web.shop:80")
 			return strings.HasPrefix(name, "web-")
 		})
-		s.within(3*time.Minute, "the cron job has run", func() bool { return must(n.Manifests.Status(s.ctx, "CronJob/shop/report"))(t).Succeeded == 1 })
+		s.within(3*time.Minute, "the cron job has run", func() bool {
+			return must(n.Manifests.Status(s.ctx, "CronJob/shop/report"))(t).Succeeded == 1
+		})
 		if p := s.pod(n, "shop/shell"); p.Status.Node != "n2" || !p.Status.Ready {
 			t.Errorf("the pod: %+v", p.Status)
 		}
-		if row := must(n.Manifests.Get(s.ctx, "Deployment/shop/web"))(t); !strings.Contains(string(row.Value), `"runAsNonRoot":true`) {
+		row := must(n.Manifests.Get(s.ctx, "Deployment/shop/web"))(t)
+		if !strings.Contains(string(row.Value), `"runAsNonRoot":true`) {
 			t.Errorf("an unread field is gone from %s", row.Value)
 		}
 
-		if o := must(must(n.Kind("Pod"))(t).Get(s.ctx, "shop", "shell"))(t); !strings.Contains(string(o.Written), `"tty":true`) {
+		if o := must(must(n.Kind("Pod"))(t).Get(s.ctx, "shop", "shell"))(t); !strings.Contains(string(o.Written),
+			`"tty":true`) {
 			t.Errorf("the running pod reads back as %s", o.Written)
 		}
 
 		before, stored := s.startsByPod(), s.dumpRows(n, "manifests/")
 		for name, saved := range map[string]string{
-			"again": shop, "BOM": "\ufeff" + shop, "CRLF": strings.ReplaceAll(shop, "\n", "\r\n"), "UTF-16": encodeUTF16("\ufeff" + shop),
+			"again":  shop,
+			"BOM":    "\ufeff" + shop,
+			"CRLF":   strings.ReplaceAll(shop, "\n", "\r\n"),
+			"UTF-16": encodeUTF16("\ufeff" + shop),
 		} {
 			s.applyText(n, saved)
 			if !reflect.DeepEqual(s.dumpRows(n, "manifests/"), stored) {
@@ -114,8 +125,12 @@ func TestApplyRunsAShopAndDeleteRemovesIt(t *testing.T) {
 				t.Errorf("deleted %v", deleted)
 			}
 		}
-		s.within(2*time.Minute, "all is gone but the StatefulSet's claims", func() bool { return s.countPods(n) == 0 && len(s.dumpRows(n, "claims/")) == 2 })
-		for _, prefix := range strings.Fields("manifests/ sets/ budgets/ services/shop/ slices/ namespaces/ policies/ clusterpolicies/ objects/") {
+		s.within(2*time.Minute, "all is gone but the StatefulSet's claims", func() bool {
+			return s.countPods(n) == 0 && len(s.dumpRows(n, "claims/")) == 2
+		})
+		for _, prefix := range strings.Fields(
+			"manifests/ sets/ budgets/ services/shop/ slices/ namespaces/ policies/ clusterpolicies/ objects/",
+		) {
 			if rows := s.dumpRows(n, prefix); len(rows) > 0 {
 				t.Errorf("left: %v", rows)
 			}
@@ -125,9 +140,13 @@ func TestApplyRunsAShopAndDeleteRemovesIt(t *testing.T) {
 
 func TestTablesWithoutANodeUseTheClustersRanges(t *testing.T) {
 	ranges := netip.MustParsePrefix("127.97.0.0/24")
-	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{PodNetwork: cluster.PodNetwork{Services: []netip.Prefix{ranges}}}}, func(s *simulation) {
+	simulate(t, cluster.LocalConfig{
+		Nodes: 1,
+		Node:  cluster.Config{PodNetwork: cluster.PodNetwork{Services: []netip.Prefix{ranges}}},
+	}, func(s *simulation) {
 		tables := state.NewTables(state.Config{Store: s.Nodes()[0].Store})
-		_, applied, err := tables.Apply(s.ctx, []byte(deploymentText("web", 1, "web:1")+"{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 80}]}}"))
+		_, applied, err := tables.Apply(s.ctx, []byte(deploymentText("web", 1, "web:1")+
+			"{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 80}]}}"))
 		check(t, err)
 		if status := must(tables.Manifests.Wait(s.ctx, applied[0].Key))(t); status.Available != 1 {
 			t.Errorf("%+v", status)
@@ -175,7 +194,8 @@ func TestApplyWritesAllOrNothing(t *testing.T) {
 			good + "{apiVersion: v1, kind: Service, metadata: {name: s}, spec: {prots: []}}": "manifests:13: Service default/s: spec.prots: unknown field",
 		} {
 			_, applied, err := n.Apply(s.ctx, []byte(text))
-			if _, typed := errors.AsType[*clusterparts.FieldError](err); !typed || !strings.Contains(err.Error(), want) || applied != nil {
+			_, typed := errors.AsType[*clusterparts.FieldError](err)
+			if !typed || !strings.Contains(err.Error(), want) || applied != nil {
 				t.Errorf("%v\nwant a FieldError with %s", err, want)
 			}
 		}
@@ -184,10 +204,12 @@ func TestApplyWritesAllOrNothing(t *testing.T) {
 			for i := range size.objects {
 				text += fmt.Sprintf(`{"apiVersion":"v1","kind":"Namespace","metadata":{"name":"n%d"}}`+"\n---\n", i)
 				if size.padding > 1 {
-					text += strings.Replace(deploymentText(fmt.Sprint("d", i), 0, "d"), "spec:", "status: {note: "+strings.Repeat("x", size.padding)+"}\nspec:", 1)
+					text += strings.Replace(deploymentText(fmt.Sprint("d", i), 0, "d"),
+						"spec:", "status: {note: "+strings.Repeat("x", size.padding)+"}\nspec:", 1)
 				}
 			}
-			if _, _, err := n.Apply(s.ctx, []byte(text)); !errors.Is(err, raftstore.ErrTooLarge) || !strings.Contains(err.Error(), "none was written") {
+			_, _, err := n.Apply(s.ctx, []byte(text))
+			if !errors.Is(err, raftstore.ErrTooLarge) || !strings.Contains(err.Error(), "none was written") {
 				t.Errorf("%+v: %v", size, err)
 			}
 		}
@@ -202,8 +224,10 @@ func TestApplySkipsWhatAGivenControllerMakes(t *testing.T) {
 		const pod = `{apiVersion: v1, kind: Pod, spec: {containers: [{name: c}]},
   metadata: {name: %s, ownerReferences: [{kind: Deployment, name: %s, controller: true}]}}` + "\n---\n"
 		n := s.Nodes()[0]
-		applied := s.applyText(n, fmt.Sprintf(pod, "made", "web")+fmt.Sprintf(pod, "orphan", "other")+deploymentText("web", 1, "web:1"))
-		if !applied[0].Skipped || applied[1].Skipped || !slices.Equal(applied[1].Unread, []string{"metadata.ownerReferences"}) {
+		applied := s.applyText(n,
+			fmt.Sprintf(pod, "made", "web")+fmt.Sprintf(pod, "orphan", "other")+deploymentText("web", 1, "web:1"))
+		if !applied[0].Skipped || applied[1].Skipped ||
+			!slices.Equal(applied[1].Unread, []string{"metadata.ownerReferences"}) {
 			t.Errorf("applied %+v", applied)
 		}
 		s.awaitManifest(n, applied[2].Key)
@@ -219,13 +243,16 @@ func TestManifestRowsCheckTheirKeysAndRollBack(t *testing.T) {
 		s.applyText(n, deploymentText("web", 1, "web:1"))
 		s.awaitManifest(n, key)
 		first := must(n.Manifests.Get(s.ctx, key))(t).Value
-		for _, wrong := range []string{"default/web", "Deployment/shop/web", "StatefulSet/default/web", "HorizontalPodAutoscaler/default/web"} {
+		for _, wrong := range []string{
+			"default/web", "Deployment/shop/web", "StatefulSet/default/web", "HorizontalPodAutoscaler/default/web",
+		} {
 			_, err := n.Manifests.Put(s.ctx, wrong, first)
 			if fault, ok := errors.AsType[*clusterparts.FieldError](err); !ok || fault.Path != "key" {
 				t.Errorf("%s: %v", wrong, err)
 			}
 		}
-		s.applyText(n, deploymentText("web", 2, "web:1, laterField: true")) // only an unread field of the template changes
+		// Only an unread field of the template changes.
+		s.applyText(n, deploymentText("web", 2, "web:1, laterField: true"))
 		if status := s.awaitManifest(n, key); len(status.Templates) != 2 || len(status.Unread) != 1 {
 			t.Errorf("after the change: %+v", status)
 		}

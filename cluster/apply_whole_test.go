@@ -61,7 +61,9 @@ func TestUnreadFollowsTheRunner(t *testing.T) {
 			client := state.NewTables(state.Config{Store: n.Store})
 			_, byClient, err := client.Apply(s.ctx, []byte(configuredApplication))
 			check(t, err)
-			for _, unread := range [][]string{byNode.Unread, byClient[2].Unread, s.awaitManifest(n, byNode.Key).Unread} {
+			for _, unread := range [][]string{
+				byNode.Unread, byClient[2].Unread, s.awaitManifest(n, byNode.Key).Unread,
+			} {
 				if got := strings.ReplaceAll(strings.Join(unread, " "), "spec.template.spec.", ""); got != want {
 					t.Errorf("unread: %s\nwant %s", got, want)
 				}
@@ -78,8 +80,11 @@ func TestAGeneratedNameFollowsFromTheContent(t *testing.T) {
 		text := func(value string) string {
 			return "{apiVersion: v1, kind: ConfigMap, metadata: {generateName: hook-}, data: {a: " + value + "}}"
 		}
-		keys := []string{s.applyText(n, text("x"))[0].Key, s.applyText(n, text(`"x"`))[0].Key, s.applyText(n, text("z"))[0].Key}
-		if len(slices.Compact(slices.Clone(keys))) != 2 || keys[0] != keys[1] || !strings.HasPrefix(keys[0], "default/hook-") {
+		keys := []string{
+			s.applyText(n, text("x"))[0].Key, s.applyText(n, text(`"x"`))[0].Key, s.applyText(n, text("z"))[0].Key,
+		}
+		if len(slices.Compact(slices.Clone(keys))) != 2 || keys[0] != keys[1] ||
+			!strings.HasPrefix(keys[0], "default/hook-") {
 			t.Errorf("keys: %q", keys)
 		}
 		_, _, err := n.Delete(s.ctx, []byte(text("x")))

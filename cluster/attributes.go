@@ -23,8 +23,9 @@ func (c *Config) initialAttributes() membership.Attributes {
 	return a
 }
 
-// SetAttributes changes what the node says of itself, as membership.Members.Set does, also on a node without gossip. Its row follows.
-// change edits a copy, and may be called again. Errors: *clusterparts.FieldError; with gossip, those of Set.
+// SetAttributes changes what the node says of itself, as membership.Members.Set does, also on a node without gossip.
+// Its row follows. change edits a copy, and may be called again. Errors: *clusterparts.FieldError; with gossip, those
+// of Set.
 func (n *Node) SetAttributes(change func(*membership.Attributes)) error {
 	return n.wiring.setAttributes(change)
 }
@@ -79,7 +80,8 @@ func (w *wiring) describeNode(a membership.Attributes) NodeAttributes {
 	return out
 }
 
-// withPlatformLabels adds those by which manifests select a system and an architecture, unless the application has set them.
+// withPlatformLabels adds those by which manifests select a system and an architecture, unless the application has set
+// them.
 func withPlatformLabels(own clusterparts.Labels) clusterparts.Labels {
 	labels := clusterparts.Labels{
 		"kubernetes.io/os": runtime.GOOS, "beta.kubernetes.io/os": runtime.GOOS,

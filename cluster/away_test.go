@@ -57,7 +57,9 @@ func (s *servers) kill(key string) {
 func TestDeadPodsOfANodeThatIsAway(t *testing.T) {
 	for _, mode := range []cluster.NetworkMode{cluster.Loopback, cluster.SharedAddress} {
 		runtime := &servers{listeners: map[string]net.Listener{}}
-		simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: runtime.Run, PodNetwork: cluster.PodNetwork{Mode: mode}}}, func(s *simulation) {
+		simulate(t, cluster.LocalConfig{
+			Node: cluster.Config{Run: runtime.Run, PodNetwork: cluster.PodNetwork{Mode: mode}},
+		}, func(s *simulation) {
 			n, onN3 := s.Node("n1"), map[string]string{"kubernetes.io/hostname": "n3"}
 			pods := map[string]workload.Pod{"dies": {Ports: httpPort}, "lives": {Ports: httpPort}, "portless": {}}
 			for name, p := range pods {
@@ -66,7 +68,9 @@ func TestDeadPodsOfANodeThatIsAway(t *testing.T) {
 			}
 			readyAre := func(dies, lives, portless bool) func() bool {
 				ready := func(name string) bool { return s.pod(n, "default/"+name).Status.Ready }
-				return func() bool { return ready("dies") == dies && ready("lives") == lives && ready("portless") == portless }
+				return func() bool {
+					return ready("dies") == dies && ready("lives") == lives && ready("portless") == portless
+				}
 			}
 			s.within(failover, "all are ready", readyAre(true, true, true))
 			check(t, s.Node("n3").Shutdown(s.ctx))

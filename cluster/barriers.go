@@ -31,8 +31,8 @@ func (b *clusterBarrier) Everywhere() uint64 {
 	return rev
 }
 
-// WaitEverywhere is for the address that has been free for longest. The others follow in the background, or each start would need a
-// round of all workers.
+// WaitEverywhere is for the address that has been free for longest. The others follow in the background, or each start
+// would need a round of all workers.
 func (b *clusterBarrier) WaitEverywhere(ctx context.Context, rev uint64) error {
 	if w := b.node; b.hasWorkers() && !b.isAdvancing.Swap(true) {
 		w.loops.Go(func() {
@@ -64,18 +64,22 @@ func (b *clusterBarrier) waitSettled(ctx context.Context, rev uint64, podKey str
 	}
 	limited, cancel := context.WithTimeout(ctx, w.cfg.Failover)
 	defer cancel()
-	if joined := b.joinedAt.Load(); w.cfg.PodNetwork.Mode == Namespaces && joined > b.Everywhere() { // the others need their routes to it
+	if joined := b.joinedAt.Load(); w.cfg.PodNetwork.Mode == Namespaces && joined > b.Everywhere() {
+		// The others need their routes to it.
 		err = b.waitForAll(limited, joined)
 		b.joinedAt.Store(0)
 	}
-	if cmp.Or(err, b.waitForRest(limited, feed.Change{Revision: rev, Pod: podKey, Stops: stops})) != nil && ctx.Err() == nil {
+	if cmp.Or(err, b.waitForRest(limited, feed.Change{Revision: rev, Pod: podKey, Stops: stops})) != nil &&
+		ctx.Err() == nil {
 		w.log.Warn("no server has confirmed that all nodes know of a pod's change; going on", "pod", podKey)
 	}
 	return ctx.Err()
 }
 
 // waitForServers leaves them to its own server on a worker, and waits for that worker instead.
-func (b *clusterBarrier) waitForServers(ctx context.Context, rev uint64, wait func(*barrier.Client, context.Context, uint64) error) error {
+func (b *clusterBarrier) waitForServers(
+	ctx context.Context, rev uint64, wait func(*barrier.Client, context.Context, uint64) error,
+) error {
 	if b.node.worker != nil {
 		return b.node.waitLocally(ctx, rev)
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// watchCertificate reports a certificate that peers refuse, or soon will. Open connections are not checked again, so a cluster whose
-// certificates have all expired looks well until the first node restarts.
+// watchCertificate reports a certificate that peers refuse, or soon will. Open connections are not checked again, so a
+// cluster whose certificates have all expired looks well until the first node restarts.
 func (w *wiring) watchCertificate(ctx context.Context) {
 	for retry.Sleep(ctx, min(w.timings.Lease, 10*time.Second)) {
 		w.checkCertificate()
@@ -58,7 +58,8 @@ func firstToExpire(chain []*x509.Certificate) *x509.Certificate {
 	return slices.MinFunc(chain, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
 }
 
-// ownChain returns the certificates that the node would present now, with their authority if the node trusts that itself.
+// ownChain returns the certificates that the node would present now, with their authority if the node trusts that
+// itself.
 func ownChain(cfg *tls.Config, name string) (chain []*x509.Certificate, err error) {
 	cfg, err = certs.Dialling(cfg, nil, name)
 	if err != nil {

@@ -38,7 +38,10 @@ func (w *wiring) withdrawDirectories(ctx context.Context, node string) error {
 // markProvisioned does nothing if the row has changed, since the volumes then look at it again.
 func (w *wiring) markProvisioned(ctx context.Context, key string, rev uint64) error {
 	claims := table.NewOn[workload.Claim](w.KV, schema.Claims) // without Admit
-	_, err := claims.Update(ctx, key, func(c *workload.Claim) error { c.Status.Provisioned, c.Status.New = true, false; return nil },
+	_, err := claims.Update(ctx, key, func(c *workload.Claim) error {
+		c.Status.Provisioned, c.Status.New = true, false
+		return nil
+	},
 		raftstore.If(raftstore.Cond{Key: schema.Claims + key, Number: rev}))
 	if errors.Is(err, raftstore.ErrConflict) || errors.Is(err, raftstore.ErrNotFound) {
 		return nil

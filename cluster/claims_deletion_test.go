@@ -26,7 +26,10 @@ func TestOnlyARestoreCallsOffADeletionUnderAnEarlierVersionsRow(t *testing.T) {
 				check(t, s.nodes["n3"].Close())
 				rows := table.New[cluster.NodeInfo](n.Store, schema.Nodes)
 				for _, name := range siteNodes {
-					must(rows.Update(s.ctx, name, func(i *cluster.NodeInfo) error { i.Status.Cluster = ""; return nil }))(t)
+					must(rows.Update(s.ctx, name, func(i *cluster.NodeInfo) error {
+						i.Status.Cluster = ""
+						return nil
+					}))(t)
 				}
 				if restores {
 					s.restoreOnFirstNode(s.backUp())
@@ -40,7 +43,8 @@ func TestOnlyARestoreCallsOffADeletionUnderAnEarlierVersionsRow(t *testing.T) {
 				must(n.Sets.Delete(s.ctx, "default/later"))(t)
 				time.Sleep(siteFailover)
 				_, rowErr := n.Claims.Get(s.ctx, claim)
-				if _, dirErr := os.Stat(s.claimDir("n3", "default/later-0")); (rowErr == nil) != restores || (dirErr == nil) != restores {
+				_, dirErr := os.Stat(s.claimDir("n3", "default/later-0"))
+				if (rowErr == nil) != restores || (dirErr == nil) != restores {
 					t.Errorf("without its pod, the claim gives %v, and its directory %v", rowErr, dirErr)
 				}
 			})

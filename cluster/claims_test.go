@@ -42,12 +42,14 @@ func TestRunbookClaimsThatTheStoreLacks(t *testing.T) {
 		n := s.nodes["n1"]
 		must(n.Sets.Put(s.ctx, "default/later", databaseOn("")))(t) // as a program does when it starts
 		s.within(siteFailover, "the pod waits for the other nodes", func() bool {
-			return strings.Contains(s.pod(n, "default/later-0").Status.Message, "may have data of the claim default/data-later-0")
+			return strings.Contains(s.pod(n, "default/later-0").Status.Message,
+				"may have data of the claim default/data-later-0")
 		})
 		s.open("n2", "n3")
 		s.expectServing(7)
 		rows := filepath.Join(s.claimDir("n3", "default/later-0"), "rows")
-		if got := string(must(os.ReadFile(rows))(t)); got != "++" || !hasEvent(s.nodes["n3"], "Warning", "default/data-later-0") {
+		got := string(must(os.ReadFile(rows))(t))
+		if got != "++" || !hasEvent(s.nodes["n3"], "Warning", "default/data-later-0") {
 			t.Fatalf("the claim that the backup lacks has %q", got)
 		}
 
@@ -64,9 +66,13 @@ func TestRunbookClaimsThatTheStoreLacks(t *testing.T) {
 		check(t, n.Forget(s.ctx, "n3"))
 		must(n.Sets.Delete(s.ctx, "default/later"))(t)
 		must(n.Claims.Delete(s.ctx, "default/data-later-0"))(t)
-		s.within(siteFailover, "the claim is gone", func() bool { _, err := n.Claims.Get(s.ctx, "default/data-later-0"); return err != nil })
+		s.within(siteFailover, "the claim is gone", func() bool {
+			_, err := n.Claims.Get(s.ctx, "default/data-later-0")
+			return err != nil
+		})
 		s.remove("n3", "store")
-		if note := must(n.Store.Get(s.ctx, schema.AbandonedKey("n3", "default/data-later-0")))(t); len(note.Value) == 0 {
+		if note := must(n.Store.Get(s.ctx,
+			schema.AbandonedKey("n3", "default/data-later-0")))(t); len(note.Value) == 0 {
 			t.Error("the note names no cluster")
 		}
 		if _, err := n.Store.Get(s.ctx, schema.AbandonedKey("gone", "default/oldest")); err == nil {
@@ -76,7 +82,8 @@ func TestRunbookClaimsThatTheStoreLacks(t *testing.T) {
 		s.rollOut(n, "default/later", databaseOn("n3"))
 		s.expectServing(7)
 		aside := must(filepath.Glob(s.path("n3", "claims", "deleted", "default_data-later-0.*", "rows")))(t)
-		if got := string(must(os.ReadFile(rows))(t)); got != "+" || len(aside) != 1 || !hasEvent(s.nodes["n3"], "Warning", "set aside") {
+		if got := string(must(os.ReadFile(rows))(t)); got != "+" || len(aside) != 1 ||
+			!hasEvent(s.nodes["n3"], "Warning", "set aside") {
 			t.Errorf("the new claim has %q, and %v is set aside", got, aside)
 		}
 	})
@@ -90,7 +97,10 @@ func TestRestoreDoesNotReplayTheDeletionOfAClaim(t *testing.T) {
 		must(n.Store.Put(s.ctx, schema.AbandonedKey("n3", "default/noted"), []byte(n.Store.Stats().Cluster)))(t)
 		backup := s.backUp()
 		must(n.Sets.Delete(s.ctx, "default/later"))(t)
-		s.within(siteFailover, "the claim is gone", func() bool { _, err := n.Claims.Get(s.ctx, claim); return err != nil })
+		s.within(siteFailover, "the claim is gone", func() bool {
+			_, err := n.Claims.Get(s.ctx, claim)
+			return err != nil
+		})
 		s.rollOut(n, "default/later", databaseOn("n3"))
 		orders := filepath.Join(s.claimDir("n3", "default/later-0"), "orders")
 		check(t, os.WriteFile(orders, []byte("nobody has deleted these"), 0o600))
@@ -151,12 +161,16 @@ func TestLostClaimOfAnEarlierVersionIsNotHandedToANewPod(t *testing.T) {
 		dir, claims := s.runs()[0].Volumes["data-db-0"], table.New[workload.Claim](n.Store, schema.Claims)
 		check(t, os.Remove(dir))
 		replacePod := func(status workload.ClaimStatus) workload.PodStatus {
-			must(claims.Update(s.ctx, "default/data-db-0", func(c *workload.Claim) error { c.Status = status; return nil }))(t)
+			must(claims.Update(s.ctx, "default/data-db-0", func(c *workload.Claim) error {
+				c.Status = status
+				return nil
+			}))(t)
 			must(n.Pods.Delete(s.ctx, "default/db-0"))(t)
 			time.Sleep(2 * time.Second)
 			return s.pod(n, "default/db-0").Status
 		}
-		if p := replacePod(workload.ClaimStatus{Node: "n1"}); p.Ready || !strings.Contains(p.Message, "has lost its data") {
+		p := replacePod(workload.ClaimStatus{Node: "n1"})
+		if p.Ready || !strings.Contains(p.Message, "has lost its data") {
 			t.Fatalf("the pod without its data has %+v", p)
 		}
 		if p := replacePod(workload.ClaimStatus{Node: "n1", New: true}); !p.Ready {

@@ -22,7 +22,11 @@ func withStoringWorkers(t *testing.T, test func(s *simulation, n *cluster.Node))
 			p.Store.FS = nil
 		}
 	}
-	simulate(t, cluster.LocalConfig{Nodes: 1, Workers: 2, Node: cluster.Config{Token: cluster.NewCluster, Tune: onDisk}}, func(s *simulation) {
+	simulate(t, cluster.LocalConfig{
+		Nodes:   1,
+		Workers: 2,
+		Node:    cluster.Config{Token: cluster.NewCluster, Tune: onDisk},
+	}, func(s *simulation) {
 		must(s.Node("n1").StorageClasses.Put(s.ctx, "kept", workload.StorageClass{Retain: true}))(s.t)
 		test(s, s.Node("n1"))
 	})
@@ -40,10 +44,14 @@ func (s *simulation) storeOn(node string) map[string]string {
 func TestWorkerMakesAndDeletesItsStorage(t *testing.T) {
 	withStoringWorkers(t, func(s *simulation, n *cluster.Node) {
 		dirs, v := s.storeOn("w1"), s.volumeOf(n, "kept-db-0")
-		if c := must(n.Claims.Get(s.ctx, "default/data-db-0"))(s.t).Value; len(dirs) != 2 || !c.Status.Provisioned || v.Status.Size != 7 {
+		c := must(n.Claims.Get(s.ctx, "default/data-db-0"))(s.t).Value
+		if len(dirs) != 2 || !c.Status.Provisioned || v.Status.Size != 7 {
 			s.t.Fatalf("%v, %+v, %+v", dirs, c, v)
 		}
-		must(n.PersistentVolumes.Update(s.ctx, v.Name, func(v *workload.PersistentVolume) error { v.DeleteWithClaim = true; return nil }))(s.t)
+		must(n.PersistentVolumes.Update(s.ctx, v.Name, func(v *workload.PersistentVolume) error {
+			v.DeleteWithClaim = true
+			return nil
+		}))(s.t)
 		must(n.Sets.Delete(s.ctx, "default/db"))(s.t)
 		for claim, dir := range dirs {
 			must(os.Stat(dir))(s.t)
@@ -77,12 +85,17 @@ func TestWorkerTakesNoStorage(t *testing.T) {
 			v.Secrets = map[string]string{"node-stage": "default/password"}
 			return nil
 		}))
-		expectDenial(other.PersistentVolumes.Report(s.ctx, v.Name, func(v *workload.PersistentVolume) error { v.Status.Message = "mine"; return nil }))
+		expectDenial(other.PersistentVolumes.Report(s.ctx, v.Name, func(v *workload.PersistentVolume) error {
+			v.Status.Message = "mine"
+			return nil
+		}))
 
 		must(n.Claims.Put(s.ctx, "default/waiting", workload.Claim{}))(s.t)
-		check(s.t, errors.Join(other.Close(), os.MkdirAll(filepath.Join(other.Config().Dir, "claims", "default_waiting"), 0o755)))
+		check(s.t, errors.Join(other.Close(),
+			os.MkdirAll(filepath.Join(other.Config().Dir, "claims", "default_waiting"), 0o755)))
 		check(s.t, must(s.Start("w2"))(s.t).WaitReady(s.ctx))
-		if c := must(n.Claims.Get(s.ctx, "default/waiting"))(s.t).Value; c.Status.Node != "" || !hasEvent(s.Node("w2"), "Warning", "belongs to no claim on this node") {
+		c := must(n.Claims.Get(s.ctx, "default/waiting"))(s.t).Value
+		if c.Status.Node != "" || !hasEvent(s.Node("w2"), "Warning", "belongs to no claim on this node") {
 			s.t.Errorf("the claim has %+v, or no warning names the directory", c.Status)
 		}
 	})
@@ -128,11 +141,15 @@ func TestRestoreDoesNotReplayADeletionOnAWorker(t *testing.T) {
 		var backup bytes.Buffer
 		must(n.Store.Backup(s.ctx, &backup))(s.t)
 		must(s.Start("w1"))(s.t)
-		s.within(time.Minute, "the claim is gone", func() bool { _, err := n.Claims.Get(s.ctx, claim); return err != nil })
+		s.within(time.Minute, "the claim is gone", func() bool {
+			_, err := n.Claims.Get(s.ctx, claim)
+			return err != nil
+		})
 		dir := s.storeOn("w1")["data-db-0"]
 		s.SetLatency("n1", 100*time.Millisecond)
 		n = s.restoreUnderWorkers(&backup)
-		must(must(s.Start("w1"))(s.t).Share.Claims.Get(s.ctx, claim))(s.t) // it has the backup's row, and has yet to object
+		// It has the backup's row, and has yet to object.
+		must(must(s.Start("w1"))(s.t).Share.Claims.Get(s.ctx, claim))(s.t)
 		s.Partition("w1")
 		check(s.t, s.Node("w1").Close())
 		must(s.Start("w1"))(s.t)
@@ -157,7 +174,8 @@ func TestWorkerSetsAsideWhatWasDeletedWithoutIt(t *testing.T) {
 		}))(s.t)
 		check(s.t, must(s.Start("w1"))(s.t).WaitReady(s.ctx))
 		aside := must(filepath.Glob(filepath.Join(dir, "deleted", "default_c399.*")))(s.t)
-		if notes := must(n.Store.Count(s.ctx, raftstore.Range{Prefix: schema.Abandoned}))(s.t); notes > 0 || len(aside) != 1 {
+		notes := must(n.Store.Count(s.ctx, raftstore.Range{Prefix: schema.Abandoned}))(s.t)
+		if notes > 0 || len(aside) != 1 {
 			s.t.Errorf("%d notes stay, and %v is set aside", notes, aside)
 		}
 	})

@@ -22,10 +22,17 @@ func (w *wiring) serveLogsToClient(ctx context.Context, c *peer.Conn, names []st
 		if err := json.Unmarshal(args, &q); err != nil {
 			return nil, err
 		}
-		if err := w.authorizeClient(q.Cluster, names, raftstore.Op{Kind: raftstore.GetKey, Key: w.Pods.Prefix() + q.Pod}); err != nil {
+		err := w.authorizeClient(q.Cluster, names, raftstore.Op{Kind: raftstore.GetKey, Key: w.Pods.Prefix() + q.Pod})
+		if err != nil {
 			return nil, err
 		}
-		return w.logs(ctx, q.Pod, LogOptions{Tail: q.Tail, Follow: q.Follow, Container: q.Container, Previous: q.Previous, Timestamps: q.Timestamps})
+		return w.logs(ctx, q.Pod, LogOptions{
+			Tail:       q.Tail,
+			Follow:     q.Follow,
+			Container:  q.Container,
+			Previous:   q.Previous,
+			Timestamps: q.Timestamps,
+		})
 	})
 }
 
@@ -36,14 +43,16 @@ func (w *wiring) serveExecToClient(ctx context.Context, c *peer.Conn, names []st
 		if err := json.Unmarshal(args, &to); err != nil {
 			return err
 		}
-		if err := w.authorizeClient(to.Cluster, names, raftstore.Op{Kind: raftstore.PutKey, Key: w.Pods.Prefix() + to.Pod}); err != nil {
+		err := w.authorizeClient(to.Cluster, names, raftstore.Op{Kind: raftstore.PutKey, Key: w.Pods.Prefix() + to.Pod})
+		if err != nil {
 			return err
 		}
 		return w.exec(ctx, to.Pod, opts)
 	})
 }
 
-// serveDialToClient is the node's side of remote.Client.DialPod. It needs what Exec does, since it too passes all policies.
+// serveDialToClient is the node's side of remote.Client.DialPod. It needs what Exec does, since it too passes all
+// policies.
 func (w *wiring) serveDialToClient(ctx context.Context, c *peer.Conn, names []string, args json.RawMessage) error {
 	var q relay.DialQuery
 	err := json.Unmarshal(args, &q)
@@ -95,7 +104,9 @@ func (w *wiring) findCall(ctx context.Context, q relay.CallQuery) (needs []rafts
 	case relay.WaitRevision:
 		return nil, func() (any, error) { return nil, w.waitRevision(ctx, q.Revision) }
 	case relay.Drain:
-		return []raftstore.Op{{Kind: raftstore.PutKey, Key: w.Nodes.Prefix() + q.Name}}, func() (any, error) { return nil, w.drain(ctx, q.Name) }
+		return []raftstore.Op{{Kind: raftstore.PutKey, Key: w.Nodes.Prefix() + q.Name}}, func() (any, error) {
+			return nil, w.drain(ctx, q.Name)
+		}
 	case relay.Forget: // it changes the store's voters
 		return all(raftstore.DeleteKey, ""), func() (any, error) { return nil, w.forget(ctx, q.Name) }
 	}
@@ -115,7 +126,8 @@ func (w *wiring) authorizeClient(clusterID string, names []string, ops ...raftst
 	return w.parts.Store.Permissions.Check(names, raftstore.Txn{Then: ops})
 }
 
-// onlyForNodes keeps a client from getting round its permissions by asking as a node. A node has a replica, so it may read all.
+// onlyForNodes keeps a client from getting round its permissions by asking as a node. A node has a replica, so it may
+// read all.
 func (w *wiring) onlyForNodes(handle peer.Handler) peer.Handler {
 	if w.tls == nil || w.parts.Store != nil && w.parts.Store.Permissions == nil {
 		return handle

@@ -87,7 +87,10 @@ func issueTLS(t *testing.T) func(name string) *tls.Config {
 	return func(name string) *tls.Config {
 		cert, key, err := authority.Issue(name, 24*time.Hour)
 		check(t, err)
-		return &tls.Config{Certificates: []tls.Certificate{must(tls.X509KeyPair(cert, key))(t)}, RootCAs: authority.Pool()}
+		return &tls.Config{
+			Certificates: []tls.Certificate{must(tls.X509KeyPair(cert, key))(t)},
+			RootCAs:      authority.Pool(),
+		}
 	}
 }
 
@@ -123,7 +126,8 @@ func (c *recordingConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// Three nodes on real sockets: one port each, TLS from one setting, real DNS and a real virtual IP, and nothing left after Close.
+// Three nodes on real sockets: one port each, TLS from one setting, real DNS and a real virtual IP, and nothing left
+// after Close.
 func TestRealNodesWithTLS(t *testing.T) {
 	for _, listen := range []string{"127.0.0.1:0", "[::1]:0"} {
 		t.Run(listen, func(t *testing.T) {
@@ -135,8 +139,15 @@ func TestRealNodesWithTLS(t *testing.T) {
 			var join []string
 			for _, name := range []string{"n1", "n2", "n3"} {
 				n := must(cluster.Open(cluster.Config{
-					Name: name, Dir: t.TempDir(), Listen: listen, Join: join, BootstrapExpect: 3, TLS: issue(name), Run: servePodName,
-					Network: wire, PodNetwork: cluster.PodNetwork{Network: clusterparts.SystemNetwork{}},
+					Name:            name,
+					Dir:             t.TempDir(),
+					Listen:          listen,
+					Join:            join,
+					BootstrapExpect: 3,
+					TLS:             issue(name),
+					Run:             servePodName,
+					Network:         wire,
+					PodNetwork:      cluster.PodNetwork{Network: clusterparts.SystemNetwork{}},
 				}))(t)
 				defer n.Close()
 				nodes, join = append(nodes, n), []string{n.Addr().String()}
@@ -146,11 +157,15 @@ func TestRealNodesWithTLS(t *testing.T) {
 			must(n.Sets.Put(ctx, "default/web", webSet(3, "secret-version")))(t)
 			must(n.Sets.Wait(ctx, "default/web"))(t)
 			check(t, n.WaitRevision(ctx, must(n.Services.Put(ctx, "default/web", webService()))(t)))
-			resolver := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
-				return new(net.Dialer).DialContext(ctx, network, nodes[2].DNS.Addr().String())
-			}}
+			resolver := net.Resolver{
+				PreferGo: true,
+				Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
+					return new(net.Dialer).DialContext(ctx, network, nodes[2].DNS.Addr().String())
+				},
+			}
 			vip := must(resolver.LookupNetIP(ctx, "ip4", "web.default.svc.cluster.local."))(t)[0]
-			if name := must(fetchName(ctx, &net.Dialer{}, netip.AddrPortFrom(vip, 8080).String()))(t); !strings.HasPrefix(name, "web-") {
+			name := must(fetchName(ctx, &net.Dialer{}, netip.AddrPortFrom(vip, 8080).String()))(t)
+			if !strings.HasPrefix(name, "web-") {
 				t.Errorf("%q answered", name)
 			}
 			for _, n := range nodes {
@@ -158,7 +173,8 @@ func TestRealNodesWithTLS(t *testing.T) {
 			}
 			protocols := map[byte]bool{}
 			for _, sent := range wire.sent {
-				if text := sent.String(); strings.Contains(text, "secret-version") || strings.Contains(text, `"barrier"`) {
+				text := sent.String()
+				if strings.Contains(text, "secret-version") || strings.Contains(text, `"barrier"`) {
 					t.Errorf("in the clear: %q", text)
 				} else if text != "" {
 					protocols[text[0]] = true
@@ -188,7 +204,8 @@ func TestWaitReadyNamesWhatIsWrong(t *testing.T) {
 			changed = true
 			ctx, cancel := context.WithTimeout(s.ctx, 5*time.Second)
 			defer cancel()
-			if err := must(s.Start("n4"))(t).WaitReady(ctx); err == nil || !strings.Contains(strings.TrimPrefix(err.Error(), "cluster: "), want) {
+			err := must(s.Start("n4"))(t).WaitReady(ctx)
+			if err == nil || !strings.Contains(strings.TrimPrefix(err.Error(), "cluster: "), want) {
 				t.Errorf("%v; want it to name %q", err, want)
 			}
 		})
@@ -206,8 +223,10 @@ func TestLaterFormatsAreRefusedByTheirNumber(t *testing.T) {
 			t.Error(n.Err())
 		}
 		pod := filepath.Join(dir, "n1", "pods", "default_p")
-		check(t, errors.Join(os.MkdirAll(pod, 0o700), os.WriteFile(filepath.Join(pod, "pod.json"), []byte(`{"version": 3}`), 0o600)))
-		if _, err := s.Start("n1"); !errors.Is(err, raftstore.ErrVersion) || !strings.Contains(err.Error(), "version 3") {
+		check(t, errors.Join(os.MkdirAll(pod, 0o700),
+			os.WriteFile(filepath.Join(pod, "pod.json"), []byte(`{"version": 3}`), 0o600)))
+		_, err := s.Start("n1")
+		if !errors.Is(err, raftstore.ErrVersion) || !strings.Contains(err.Error(), "version 3") {
 			t.Error(err)
 		}
 	})
@@ -215,17 +234,19 @@ func TestLaterFormatsAreRefusedByTheirNumber(t *testing.T) {
 
 func TestNodeStopsWithItsStore(t *testing.T) {
 	storage := disk.New()
-	onOneNode(t, cluster.Config{Tune: func(p *cluster.Parts) { p.Store.FS = storage }}, func(s *simulation, n *cluster.Node) {
-		s.rollOut(n, "default/web", webSet(1, "1"))
-		storage.Intercept(func(disk.Op) disk.Fault { return disk.Fault{Err: errors.New("on fire")} })
-		n.Store.Put(s.ctx, "k", nil)
-		<-n.Done()
-		if !errors.Is(n.Err(), raftstore.ErrStorage) || !errors.Is(n.WaitReady(s.ctx), raftstore.ErrStorage) || len(s.runs()) > 0 {
-			t.Error(n.Err(), s.runsByNode())
-		}
-		storage.Intercept(nil)
-		s.ignoreCloseError = true
-	})
+	onOneNode(t, cluster.Config{Tune: func(p *cluster.Parts) { p.Store.FS = storage }},
+		func(s *simulation, n *cluster.Node) {
+			s.rollOut(n, "default/web", webSet(1, "1"))
+			storage.Intercept(func(disk.Op) disk.Fault { return disk.Fault{Err: errors.New("on fire")} })
+			n.Store.Put(s.ctx, "k", nil)
+			<-n.Done()
+			if !errors.Is(n.Err(), raftstore.ErrStorage) || !errors.Is(n.WaitReady(s.ctx), raftstore.ErrStorage) ||
+				len(s.runs()) > 0 {
+				t.Error(n.Err(), s.runsByNode())
+			}
+			storage.Intercept(nil)
+			s.ignoreCloseError = true
+		})
 }
 
 func TestPartsCanBeLeftOutOrReplaced(t *testing.T) {
@@ -259,18 +280,24 @@ func TestPartsCanBeLeftOutOrReplaced(t *testing.T) {
 			t.Fatal("pods run without a scheduler")
 		}
 		for i, p := range must(n.Sets.Pods(s.ctx, "default/web"))(t) {
-			must(n.Pods.Bind(s.ctx, scheduler.Placement{Pod: scheduler.ParseRef(p.Key()), Node: []string{"n2", "n6"}[i]}))(t)
+			must(n.Pods.Bind(s.ctx, scheduler.Placement{
+				Pod:  scheduler.ParseRef(p.Key()),
+				Node: []string{"n2", "n6"}[i],
+			}))(t)
 		}
 		must(n.Sets.Wait(s.ctx, "default/web"))(t)
 		check(t, watcher.WaitRevision(s.ctx, must(n.Services.Put(s.ctx, "default/web", webService()))(t)))
 		must(fetchName(s.ctx, watcher.Dialer, "web.default:http"))(t)
-		if stats := s.Node("n2").Stats(); stats.Members != nil || stats.DNS != nil || stats.Nodes[cluster.Up] != 4 || stats.ReadyPods != 1 {
+		stats := s.Node("n2").Stats()
+		if stats.Members != nil || stats.DNS != nil || stats.Nodes[cluster.Up] != 4 || stats.ReadyPods != 1 {
 			t.Errorf("%+v", stats)
 		}
-		if err := gossiper.Drain(s.ctx, "n1"); !errors.Is(err, cluster.ErrNoStore) || gossiper.Stats().Members.Alive != 5 {
+		if err := gossiper.Drain(s.ctx, "n1"); !errors.Is(err, cluster.ErrNoStore) ||
+			gossiper.Stats().Members.Alive != 5 {
 			t.Errorf("%v, %+v", err, gossiper.Stats().Members)
 		}
-		if _, _, err := gossiper.Apply(s.ctx, []byte("{apiVersion: v1, kind: Namespace, metadata: {name: a}}")); !errors.Is(err, cluster.ErrNoStore) {
+		if _, _, err := gossiper.Apply(s.ctx,
+			[]byte("{apiVersion: v1, kind: Namespace, metadata: {name: a}}")); !errors.Is(err, cluster.ErrNoStore) {
 			t.Error(err)
 		}
 		check(t, errors.Join(s.Node("n6").Shutdown(s.ctx), watcher.Leave(s.ctx), gossiper.Shutdown(s.ctx), own.Err()))
@@ -298,14 +325,16 @@ func TestServicesGetAndKeepTheirAddresses(t *testing.T) {
 				claims[c.Key()] = true
 			}
 		}
-		if _, err := n.Services.Put(s.ctx, "default/more", webService()); len(claims) != 90 || !errors.Is(err, service.ErrExhausted) {
+		_, err := n.Services.Put(s.ctx, "default/more", webService())
+		if len(claims) != 90 || !errors.Is(err, service.ErrExhausted) {
 			t.Fatalf("%d different claims; one more: %v", len(claims), err)
 		}
 		must(n.Services.Put(s.ctx, "default/s0", webService()))(t)
 		must(n.Services.Delete(s.ctx, "default/s1"))(t)
 		must(n.Services.Put(s.ctx, "default/more", webService()))(t)
 		after := must(clusterparts.Collect(s.ctx, n.Services.Watch))(t)
-		if !slices.Equal(after["default/s0"].VIPs, before["default/s0"].VIPs) || after["default/more"].VIPs[0] != before["default/s1"].VIPs[0] {
+		if !slices.Equal(after["default/s0"].VIPs, before["default/s0"].VIPs) ||
+			after["default/more"].VIPs[0] != before["default/s1"].VIPs[0] {
 			t.Errorf("%v and %v", after["default/s0"].VIPs, after["default/more"].VIPs)
 		}
 		for _, key := range []string{"web", "default/Web", "a/b/c"} {
@@ -317,12 +346,18 @@ func TestServicesGetAndKeepTheirAddresses(t *testing.T) {
 }
 
 func TestPodsThatShareTheirNodesAddress(t *testing.T) {
-	cfg := cluster.LocalConfig{Nodes: 2, Node: cluster.Config{PodNetwork: cluster.PodNetwork{Mode: cluster.SharedAddress}}}
+	cfg := cluster.LocalConfig{
+		Nodes: 2,
+		Node:  cluster.Config{PodNetwork: cluster.PodNetwork{Mode: cluster.SharedAddress}},
+	}
 	simulate(t, cfg, func(s *simulation) {
 		n := s.Node("n1")
 		s.rollOut(n, "default/web", webSet(6, "1"))
 		svc := webService()
-		svc.Ports = []clusterparts.ServicePort{{Name: "by-number", Port: 80, TargetPort: 8080}, {Name: "by-name", Port: 81, TargetName: "http"}}
+		svc.Ports = []clusterparts.ServicePort{
+			{Name: "by-number", Port: 80, TargetPort: 8080},
+			{Name: "by-name", Port: 81, TargetName: "http"},
+		}
 		check(t, n.WaitRevision(s.ctx, must(n.Services.Put(s.ctx, "default/web", svc))(t)))
 		for _, port := range []string{"80", "81"} {
 			answered := map[string]bool{}

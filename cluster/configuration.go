@@ -17,7 +17,10 @@ import (
 func (w *wiring) newPodFiles(dirs poddir.Root) *podfiles.Files {
 	images := slices.ContainsFunc(w.cfg.Addons, runsImages)
 	return podfiles.New(podfiles.Config{
-		Dirs: dirs, Read: w.readConfiguration, Isolates: func(p *workload.Pod) bool { return images && p.Image != "" }, Logger: w.log,
+		Dirs:        dirs,
+		Read:        w.readConfiguration,
+		Isolates:    func(p *workload.Pod) bool { return images && p.Image != "" },
+		Logger:      w.log,
 		HasSupplier: w.cfg.runtime().Tokens,
 		Machine: func() podfiles.Machine {
 			own := w.currentAttributes()
@@ -26,7 +29,8 @@ func (w *wiring) newPodFiles(dirs poddir.Root) *podfiles.Files {
 	})
 }
 
-// readConfiguration asks the node's own replica, so that pods restart without a majority. That has all that was written before the pod.
+// readConfiguration asks the node's own replica, so that pods restart without a majority. That has all that was written
+// before the pod.
 func (w *wiring) readConfiguration(ctx context.Context, ref podfiles.Ref) (values map[string][]byte, err error) {
 	if ref.Secret {
 		row, getErr := w.Share.Secrets.Get(ctx, ref.Key, raftstore.Local())

@@ -27,14 +27,23 @@ func TestChangedConfigurationRollsTheSetsThatAskForIt(t *testing.T) {
 	simulate(t, cluster.LocalConfig{Nodes: 4, Configure: learnersOnly}, func(s *simulation) {
 		n := s.Node("n4")
 		putMap := func(key, value string) {
-			must(n.ConfigMaps.Put(s.ctx, key, cluster.ConfigMap{Data: map[string]string{"LEVEL": value}, Labels: map[string]string{"at": time.Now().Format("150405")}}))(t)
+			must(n.ConfigMaps.Put(s.ctx, key, cluster.ConfigMap{
+				Data:   map[string]string{"LEVEL": value},
+				Labels: map[string]string{"at": time.Now().Format("150405")},
+			}))(t)
 		}
 		putSecret := func(value string) {
 			must(n.Secrets.Put(s.ctx, "a/db", cluster.Secret{Data: map[string][]byte{"PW": []byte(value)}}))(t)
 		}
 		putMap("a/app", "1")
 		putSecret("one")
-		set := workload.Set{Replicas: 1, Pod: workload.Pod{Image: "1", EnvFrom: []workload.EnvSource{{ConfigMap: "app"}, {Secret: "db"}, {ConfigMap: "extra", Optional: true}}}}
+		set := workload.Set{
+			Replicas: 1,
+			Pod: workload.Pod{
+				Image:   "1",
+				EnvFrom: []workload.EnvSource{{ConfigMap: "app"}, {Secret: "db"}, {ConfigMap: "extra", Optional: true}},
+			},
+		}
 		s.rollOut(n, "a/web", set)
 		putMap("a/app", "2")
 		s.expectStarts("a change that nobody follows", 1)
@@ -77,7 +86,11 @@ func TestChangedConfigurationRollsTheSetsThatAskForIt(t *testing.T) {
 		putMap("a/app", "6")
 		s.expectStarts("the end of RollOn", 7)
 
-		for _, invalid := range []workload.Set{{RollOn: []string{"app"}}, {RollOn: []string{"Secret/A"}}, {Kind: workload.Job, RollOn: []string{"Secret/*"}}} {
+		for _, invalid := range []workload.Set{
+			{RollOn: []string{"app"}},
+			{RollOn: []string{"Secret/A"}},
+			{Kind: workload.Job, RollOn: []string{"Secret/*"}},
+		} {
 			if err := invalid.Validate(); err == nil || !strings.Contains(err.Error(), "rollOn") {
 				t.Errorf("%v: %v", invalid.RollOn, err)
 			}
@@ -108,11 +121,14 @@ func TestReloaderAnnotationsRollAManifest(t *testing.T) {
 			s.applyText(n, fmt.Sprintf(text, step.app, step.quiet, step.annotation, step.image))
 			s.expectStarts(step.what, step.starts)
 		}
-		if revisions := must(n.Manifests.History(s.ctx, "StatefulSet/default/db"))(t); len(revisions) != 3 || s.runs()[0].Sourced["LEVEL"] != "3" {
+		revisions := must(n.Manifests.History(s.ctx, "StatefulSet/default/db"))(t)
+		if len(revisions) != 3 || s.runs()[0].Sourced["LEVEL"] != "3" {
 			t.Errorf("%d revisions; %v", len(revisions), s.runs()[0].Sourced)
 		}
-		unread := s.applyText(n, fmt.Sprintf(text, "4", "2", `reloader.stakater.com/search: "true", secret.reloader.stakater.com/reload: "db-.*"`, "2"))[2].Unread
-		if all := strings.Join(unread, " "); !strings.Contains(all, "annotations.reloader.stakater.com/search") || !strings.Contains(all, "secret.reloader") {
+		unread := s.applyText(n, fmt.Sprintf(text, "4", "2",
+			`reloader.stakater.com/search: "true", secret.reloader.stakater.com/reload: "db-.*"`, "2"))[2].Unread
+		if all := strings.Join(unread, " "); !strings.Contains(all, "annotations.reloader.stakater.com/search") ||
+			!strings.Contains(all, "secret.reloader") {
 			t.Error(unread)
 		}
 	})

@@ -52,18 +52,25 @@ func TestContainersStartAndStopInOrder(t *testing.T) {
 	simulate(t, cluster.LocalConfig{Nodes: 2, Node: cluster.Config{Run: actContainers(&j)}}, func(s *simulation) {
 		n := s.Node("n1")
 		must(n.Pods.Put(s.ctx, "default/a", workload.Pod{
-			Init:      []workload.Container{{Name: "init", Command: []string{"fail once"}}, {Name: "side", Sidecar: true}},
+			Init: []workload.Container{
+				{Name: "init", Command: []string{"fail once"}},
+				{Name: "side", Sidecar: true},
+			},
 			PostStart: &workload.Hook{Command: []string{"post"}}, PreStop: &workload.Hook{Command: []string{"pre"}},
 			Backoff: time.Second,
 		}))(t)
 		s.within(time.Minute, "it is ready", func() bool { return s.pod(n, "default/a").Status.Ready })
 		status := s.pod(n, "default/a").Status
-		if c := status.Containers; len(c) != 3 || c[0].Restarts != 1 || c[0].Running || !c[1].Ready || !c[2].Running || status.Restarts != 1 {
+		c := status.Containers
+		if len(c) != 3 || c[0].Restarts != 1 || c[0].Running || !c[1].Ready || !c[2].Running || status.Restarts != 1 {
 			t.Errorf("%+v", status)
 		}
 		far := s.otherThan(status.Node)
 		for opts, want := range map[cluster.LogOptions]string{
-			{}: "main 0\n", {Container: "init"}: "init 0\ninit 1\n", {Container: "init", Previous: true}: "init 1\n", {Previous: true}: "",
+			{}:                                  "main 0\n",
+			{Container: "init"}:                 "init 0\ninit 1\n",
+			{Container: "init", Previous: true}: "init 1\n",
+			{Previous: true}:                    "",
 		} {
 			log := must(far.Logs(s.ctx, "default/a", opts))(t)
 			if got := string(must(io.ReadAll(log))(t)); got != want {
@@ -73,11 +80,20 @@ func TestContainersStartAndStopInOrder(t *testing.T) {
 		}
 		var out strings.Builder
 		input := strings.Repeat("x", 200<<10)
-		err := far.Exec(s.ctx, "default/a", cluster.ExecOptions{Container: "side", Command: []string{"cat"}, Stdin: strings.NewReader(input), Stdout: &out})
-		if exit, _ := errors.AsType[*state.ExitError](err); exit == nil || exit.Code != 3 || out.String() != "side:"+input {
+		err := far.Exec(s.ctx, "default/a", cluster.ExecOptions{
+			Container: "side",
+			Command:   []string{"cat"},
+			Stdin:     strings.NewReader(input),
+			Stdout:    &out,
+		})
+		if exit, _ := errors.AsType[*state.ExitError](err); exit == nil || exit.Code != 3 ||
+			out.String() != "side:"+input {
 			t.Errorf("Exec: %v, %d bytes", err, out.Len())
 		}
-		if err := far.Exec(s.ctx, "default/a", cluster.ExecOptions{Container: "init", Command: []string{"x"}}); !errors.Is(err, cluster.ErrNotRunning) {
+		if err := far.Exec(s.ctx, "default/a", cluster.ExecOptions{
+			Container: "init",
+			Command:   []string{"x"},
+		}); !errors.Is(err, cluster.ErrNotRunning) {
 			t.Errorf("Exec in a container that has ended: %v", err)
 		}
 		must(n.Pods.Delete(s.ctx, "default/a"))(t)
@@ -107,7 +123,8 @@ func TestPodOfSeveralContainersFinishes(t *testing.T) {
 			c.pod.Restart = workload.Never
 			must(n.Pods.Put(s.ctx, "default/"+name, c.pod))(t)
 			s.within(time.Minute, name+" finishes", func() bool { return s.pod(n, "default/"+name).Finished() })
-			if status := s.pod(n, "default/"+name).Status; status.Exit.Code != c.code || strings.Contains(j.String(), "never") {
+			status := s.pod(n, "default/"+name).Status
+			if status.Exit.Code != c.code || strings.Contains(j.String(), "never") {
 				t.Errorf("%s: %+v, %+v; %s", name, status, status.Exit, &j)
 			}
 		}

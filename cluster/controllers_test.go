@@ -50,7 +50,8 @@ func TestStalledRolloutIsRolledBack(t *testing.T) {
 		bad.ProgressDeadline = 30 * time.Second
 		must(n.Sets.Put(s.ctx, "default/web", bad))(t)
 		status, err := n.Sets.Wait(s.ctx, "default/web")
-		if _, ok := errors.AsType[*workload.StateError](err); !ok || status.State != workload.Stalled || status.Available != 3 {
+		_, ok := errors.AsType[*workload.StateError](err)
+		if !ok || status.State != workload.Stalled || status.Available != 3 {
 			t.Fatalf("%v, %+v", err, status)
 		}
 		for _, step := range []struct {
@@ -60,7 +61,9 @@ func TestStalledRolloutIsRolledBack(t *testing.T) {
 			must(n.Sets.Rollback(s.ctx, "default/web", step.number))(t)
 			must(n.Sets.Wait(s.ctx, "default/web"))(t)
 			time.Sleep(time.Second)
-			if runs := s.runs(); len(runs) != 3 || runs[0].Image != step.image || must(workload.RevisionOf(s.ctx, n.Store, runs[0].Pod))(t).Pod.Image != step.image {
+			runs := s.runs()
+			if len(runs) != 3 || runs[0].Image != step.image ||
+				must(workload.RevisionOf(s.ctx, n.Store, runs[0].Pod))(t).Pod.Image != step.image {
 				t.Fatalf("after a rollback to %d: %d pods of %s", step.number, len(runs), runs[0].Image)
 			}
 		}
@@ -68,7 +71,8 @@ func TestStalledRolloutIsRolledBack(t *testing.T) {
 		for _, r := range must(n.Sets.History(s.ctx, "default/web"))(t) {
 			history = append(history, fmt.Sprint(r.Number, ":", r.Pod.Image))
 		}
-		if _, err := n.Sets.Rollback(s.ctx, "default/web", 9); fmt.Sprint(history) != "[3:bad 4:2 5:1]" || !errors.Is(err, raftstore.ErrNotFound) {
+		if _, err := n.Sets.Rollback(s.ctx, "default/web", 9); fmt.Sprint(history) != "[3:bad 4:2 5:1]" ||
+			!errors.Is(err, raftstore.ErrNotFound) {
 			t.Errorf("%v, %v", history, err)
 		}
 		must(n.Sets.Delete(s.ctx, "default/web"))(t)
@@ -83,43 +87,44 @@ var rooms = workload.Owner[room]{Prefix: "/rooms/", Set: func(r room) (workload.
 }}
 
 func TestOwnerOfAnyTypeAndInvalidRows(t *testing.T) {
-	simulate(t, cluster.LocalConfig{Node: cluster.Config{Controllers: []workload.Controller{rooms}}}, func(s *simulation) {
-		leader := s.Node("n1").Leader()
-		n := s.otherThan(leader)
-		table := rooms.Table(n.Store)
-		must(table.Put(s.ctx, "lobby", room{Players: 5}))(t)
-		must(table.Wait(s.ctx, "lobby"))(t)
-		for _, players := range []int{0, -1} { // a panic, and an invalid set
-			if _, err := table.Put(s.ctx, "lobby", room{players}); err == nil {
-				t.Errorf("%d players are accepted", players)
+	simulate(t, cluster.LocalConfig{Node: cluster.Config{Controllers: []workload.Controller{rooms}}},
+		func(s *simulation) {
+			leader := s.Node("n1").Leader()
+			n := s.otherThan(leader)
+			table := rooms.Table(n.Store)
+			must(table.Put(s.ctx, "lobby", room{Players: 5}))(t)
+			must(table.Wait(s.ctx, "lobby"))(t)
+			for _, players := range []int{0, -1} { // a panic, and an invalid set
+				if _, err := table.Put(s.ctx, "lobby", room{players}); err == nil {
+					t.Errorf("%d players are accepted", players)
+				}
 			}
-		}
-		// A row that got past the table stops nothing, not even after a change of leader.
-		must(n.Store.Put(s.ctx, "/rooms/lobby", []byte(`{"Players": "many"}`)))(t)
-		must(n.Store.Put(s.ctx, "/rooms/Never Valid", []byte(`{"Players": 1}`)))(t)
-		for _, key := range []string{"lobby", "Never Valid"} {
-			if status, err := table.Wait(s.ctx, key); err == nil || status.State != workload.Invalid {
-				t.Errorf("%s: %v", key, err)
+			// A row that got past the table stops nothing, not even after a change of leader.
+			must(n.Store.Put(s.ctx, "/rooms/lobby", []byte(`{"Players": "many"}`)))(t)
+			must(n.Store.Put(s.ctx, "/rooms/Never Valid", []byte(`{"Players": 1}`)))(t)
+			for _, key := range []string{"lobby", "Never Valid"} {
+				if status, err := table.Wait(s.ctx, key); err == nil || status.State != workload.Invalid {
+					t.Errorf("%s: %v", key, err)
+				}
 			}
-		}
-		check(t, s.Node(leader).Close())
-		must(n.Pods.Delete(s.ctx, "default/lobby-1"))(t)
-		time.Sleep(2 * failover)
-		if len(s.runs()) != 2 {
-			t.Fatal(s.runsByNode())
-		}
-		// A set of the same name finds its pods' names taken, and waits.
-		must(n.Sets.Put(s.ctx, "default/lobby", workload.Set{Kind: workload.StatefulSet, Replicas: 1}))(t)
-		time.Sleep(time.Second)
-		if !strings.Contains(must(n.Sets.Status(s.ctx, "default/lobby"))(t).Message, "is taken") {
-			t.Error("the set does not say why it waits")
-		}
-		_, _, err := n.Store.DeleteRange(s.ctx, raftstore.Range{Prefix: "/rooms/"})
-		check(t, err)
-		must(n.Sets.Wait(s.ctx, "default/lobby"))(t)
-		must(n.Sets.Delete(s.ctx, "default/lobby"))(t)
-		s.expectNothingLeft(n)
-	})
+			check(t, s.Node(leader).Close())
+			must(n.Pods.Delete(s.ctx, "default/lobby-1"))(t)
+			time.Sleep(2 * failover)
+			if len(s.runs()) != 2 {
+				t.Fatal(s.runsByNode())
+			}
+			// A set of the same name finds its pods' names taken, and waits.
+			must(n.Sets.Put(s.ctx, "default/lobby", workload.Set{Kind: workload.StatefulSet, Replicas: 1}))(t)
+			time.Sleep(time.Second)
+			if !strings.Contains(must(n.Sets.Status(s.ctx, "default/lobby"))(t).Message, "is taken") {
+				t.Error("the set does not say why it waits")
+			}
+			_, _, err := n.Store.DeleteRange(s.ctx, raftstore.Range{Prefix: "/rooms/"})
+			check(t, err)
+			must(n.Sets.Wait(s.ctx, "default/lobby"))(t)
+			must(n.Sets.Delete(s.ctx, "default/lobby"))(t)
+			s.expectNothingLeft(n)
+		})
 }
 
 func TestGarbageIsCollectedByAnyOwner(t *testing.T) {
@@ -128,7 +133,11 @@ func TestGarbageIsCollectedByAnyOwner(t *testing.T) {
 		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{Owner: "/tenants/a"}))(t)
 		must(n.Pods.Put(s.ctx, "default/orphan", workload.Pod{Owner: "/tenants/b"}))(t)
 		must(n.Claims.Put(s.ctx, "default/c", workload.Claim{Owner: "/tenants/a"}))(t)
-		s.rollOut(n, "default/big", workload.Set{Owner: "/tenants/a", Replicas: 3, Pod: workload.Pod{Claims: []string{"c"}}})
+		s.rollOut(n, "default/big", workload.Set{
+			Owner:    "/tenants/a",
+			Replicas: 3,
+			Pod:      workload.Pod{Claims: []string{"c"}},
+		})
 		time.Sleep(time.Second)
 		if s.countPods(n) != 4 {
 			t.Fatalf("%d pods", s.countPods(n))
@@ -161,7 +170,8 @@ func TestJobSurvivesTheLossOfANodeAndOfItsPods(t *testing.T) {
 		check(t, s.Node(leader).Close())
 		status := must(n.Sets.Wait(s.ctx, "default/job"))(t)
 		slices.Sort(done.lines)
-		if status.Succeeded != 8 || status.Failed != 0 || len(done.lines) != 8 || done.lines[7][0] != '7' || s.countPods(n) != 4 {
+		if status.Succeeded != 8 || status.Failed != 0 || len(done.lines) != 8 || done.lines[7][0] != '7' ||
+			s.countPods(n) != 4 {
 			t.Errorf("%s, %d pods, %+v", &done, s.countPods(n), status)
 		}
 		job.Pod.Image = "other"
@@ -175,16 +185,17 @@ func TestJobSurvivesTheLossOfANodeAndOfItsPods(t *testing.T) {
 
 func TestJobOfTheSameNameRunsAgain(t *testing.T) {
 	var runs atomic.Int32
-	onOneNode(t, cluster.Config{Run: func(context.Context, cluster.Running) error { runs.Add(1); return nil }}, func(s *simulation, n *cluster.Node) {
-		for i := range int32(3) {
-			s.rollOut(n, "default/job", workload.Set{Kind: workload.Job})
-			if runs.Load() != i+1 {
-				t.Fatalf("complete after %d runs", runs.Load())
+	onOneNode(t, cluster.Config{Run: func(context.Context, cluster.Running) error { runs.Add(1); return nil }},
+		func(s *simulation, n *cluster.Node) {
+			for i := range int32(3) {
+				s.rollOut(n, "default/job", workload.Set{Kind: workload.Job})
+				if runs.Load() != i+1 {
+					t.Fatalf("complete after %d runs", runs.Load())
+				}
+				must(n.Sets.Delete(s.ctx, "default/job"))(t)
 			}
-			must(n.Sets.Delete(s.ctx, "default/job"))(t)
-		}
-		s.expectNothingLeft(n)
-	})
+			s.expectNothingLeft(n)
+		})
 }
 
 func TestCronJobStartsEachTimeOnceAcrossLeaders(t *testing.T) {
@@ -197,7 +208,8 @@ func TestCronJobStartsEachTimeOnceAcrossLeaders(t *testing.T) {
 		time.Sleep(22 * time.Second)
 		check(t, s.Node(leader).Close())
 		time.Sleep(30 * time.Second)
-		if jobs := must(clusterparts.Collect(s.ctx, n.Sets.Watch))(t); len(starts.lines) != 5 || len(jobs) != 3 || s.countPods(n) != 2 {
+		jobs := must(clusterparts.Collect(s.ctx, n.Sets.Watch))(t)
+		if len(starts.lines) != 5 || len(jobs) != 3 || s.countPods(n) != 2 {
 			t.Errorf("%s; %d sets, %d pods", &starts, len(jobs), s.countPods(n))
 		}
 		must(n.Sets.Delete(s.ctx, "default/tick"))(t)
@@ -258,7 +270,9 @@ func TestFailingControllerEndsNothing(t *testing.T) {
 		time.Sleep(time.Second)
 		must(n.Store.Get(s.ctx, "/done"))(t)
 		for _, text := range []string{"first failure", "second failure"} {
-			if !slices.ContainsFunc(n.Events(), func(e cluster.Event) bool { return e.Warning && strings.Contains(e.Message, text) }) {
+			if !slices.ContainsFunc(n.Events(), func(e cluster.Event) bool {
+				return e.Warning && strings.Contains(e.Message, text)
+			}) {
 				t.Errorf("no event of the %s", text)
 			}
 		}
@@ -280,7 +294,12 @@ func TestAtMostOneSetWaitsForItsPredecessor(t *testing.T) {
 func TestChangeOfClaimRetentionAppliesToExistingClaims(t *testing.T) {
 	onOneNode(t, cluster.Config{}, func(s *simulation, n *cluster.Node) {
 		for name, deletes := range map[string]bool{"db": true, "db-1": false} {
-			set := workload.Set{Kind: workload.StatefulSet, Replicas: 1, Claims: []workload.Claim{{Name: "data"}}, DeleteClaimsWithSet: !deletes}
+			set := workload.Set{
+				Kind:                workload.StatefulSet,
+				Replicas:            1,
+				Claims:              []workload.Claim{{Name: "data"}},
+				DeleteClaimsWithSet: !deletes,
+			}
 			s.rollOut(n, "default/"+name, set)
 			set.DeleteClaimsWithSet = deletes
 			s.rollOut(n, "default/"+name, set)
@@ -296,7 +315,10 @@ func TestChangeOfClaimRetentionAppliesToExistingClaims(t *testing.T) {
 
 func TestGatesOfASetsPodCanBeOpened(t *testing.T) {
 	onOneNode(t, cluster.Config{}, func(s *simulation, n *cluster.Node) {
-		must(n.Sets.Put(s.ctx, "default/a", workload.Set{Replicas: 1, Pod: workload.Pod{Gates: []string{"example.com/queue"}}}))(t)
+		must(n.Sets.Put(s.ctx, "default/a", workload.Set{
+			Replicas: 1,
+			Pod:      workload.Pod{Gates: []string{"example.com/queue"}},
+		}))(t)
 		time.Sleep(time.Second)
 		if len(s.runs()) > 0 {
 			t.Error("it runs behind its gate")

@@ -89,7 +89,8 @@ func (w *wiring) checkPartsForCredentials() error {
 	return nil
 }
 
-// wireCredentials makes the authority of a first node. One with a store but no credentials has been restored, or has had none so far.
+// wireCredentials makes the authority of a first node. One with a store but no credentials has been restored, or has
+// had none so far.
 func (w *wiring) wireCredentials() error {
 	if w.cfg.TLS != nil {
 		keeper, err := credentials.Open(w.credentialsConfig())
@@ -107,7 +108,8 @@ func (w *wiring) wireCredentials() error {
 		return nil
 	}
 	if w.cfg.BootstrapExpect != 1 && w.Store.Stats().Cluster == "" {
-		return configFault("Token", "is NewCluster, which starts a cluster of one: leave Join and BootstrapExpect out, or give a token of the cluster to join")
+		return configFault("Token",
+			"is NewCluster, which starts a cluster of one: leave Join and BootstrapExpect out, or give a token of the cluster to join")
 	}
 	return c.Found()
 }
@@ -119,8 +121,8 @@ func (w *wiring) credentialID() string {
 	return w.credentials.ID()
 }
 
-// settleAuthority comes before the node's row, so that a cluster with a node and no authority has none to come. It stops a node that
-// would serve a cluster with an authority to anybody, as after a restore.
+// settleAuthority comes before the node's row, so that a cluster with a node and no authority has none to come. It
+// stops a node that would serve a cluster with an authority to anybody, as after a restore.
 func (w *wiring) settleAuthority(ctx context.Context) error {
 	if w.credentials != nil {
 		return w.credentials.Publish(ctx)
@@ -189,7 +191,9 @@ func (w *wiring) startCredentials() {
 // otherServers returns the addresses in Join, and those that the store remembers.
 func (w *wiring) otherServers(ctx context.Context) []string {
 	addrs := peer.ResolveAll(ctx, w.cfg.Network, w.cfg.Join)
-	return append(slices.DeleteFunc(addrs, func(addr string) bool { return addr == w.addr.String() }), w.otherPeers()...)
+	return append(slices.DeleteFunc(addrs, func(addr string) bool {
+		return addr == w.addr.String()
+	}), w.otherPeers()...)
 }
 
 func (w *wiring) otherPeers() (addrs []string) {
@@ -207,6 +211,7 @@ func (w *wiring) otherPeers() (addrs []string) {
 func (w *wiring) checkExposure() {
 	_, isLocal := w.cfg.Network.(*memnet.Host)
 	if addr := w.port.Addr(); w.tls == nil && !isLocal && !addr.Addr().IsLoopback() {
-		w.reportTrouble(unauthenticated, "whoever reaches "+addr.String()+" can run pods and read all data; set Config.Token")
+		w.reportTrouble(unauthenticated,
+			"whoever reaches "+addr.String()+" can run pods and read all data; set Config.Token")
 	}
 }

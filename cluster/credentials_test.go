@@ -44,7 +44,12 @@ func atTokenSite(t *testing.T, test func(*tokenSite)) {
 	t.Helper()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		s := &tokenSite{simulation: &simulation{t: t, ctx: t.Context()}, dir: dir, network: memnet.New(memnet.Config{}), nodes: map[string]*cluster.Node{}}
+		s := &tokenSite{
+			simulation: &simulation{t: t, ctx: t.Context()},
+			dir:        dir,
+			network:    memnet.New(memnet.Config{}),
+			nodes:      map[string]*cluster.Node{},
+		}
 		defer func() {
 			s.closeAll()
 			s.network.Close()
@@ -72,8 +77,14 @@ func (s *tokenSite) addrsOf(names ...string) (addrs []string) {
 
 func (s *tokenSite) config(name, token string, join ...string) cluster.Config {
 	cfg := cluster.Config{
-		Name: name, Dir: filepath.Join(s.dir, name), Listen: s.addrsOf(name)[0], Join: s.addrsOf(join...), Token: token,
-		Network: s.network.Host(name), Failover: failover, Tune: func(p *cluster.Parts) { p.Proxy, p.DNS, p.Pressure = nil, nil, nil },
+		Name:     name,
+		Dir:      filepath.Join(s.dir, name),
+		Listen:   s.addrsOf(name)[0],
+		Join:     s.addrsOf(join...),
+		Token:    token,
+		Network:  s.network.Host(name),
+		Failover: failover,
+		Tune:     func(p *cluster.Parts) { p.Proxy, p.DNS, p.Pressure = nil, nil, nil },
 		Run: func(ctx context.Context, r cluster.Running) error {
 			fmt.Fprint(r.Log, "on ", r.Status.Node)
 			<-ctx.Done()
@@ -145,7 +156,8 @@ func (s *tokenSite) openThree() string {
 }
 
 func (s *tokenSite) openClient(token string, servers ...string) (*remote.Client, error) {
-	c, err := remote.OpenWithToken(s.soon(), client.Config{Servers: s.addrsOf(servers...), Network: s.network.Host("outside")}, token)
+	c, err := remote.OpenWithToken(s.soon(),
+		client.Config{Servers: s.addrsOf(servers...), Network: s.network.Host("outside")}, token)
 	if err == nil {
 		s.opened = append(s.opened, c)
 	}
@@ -171,7 +183,8 @@ func (s *tokenSite) expectLogsEverywhere(names ...string) {
 	}
 }
 
-// impersonate copies what a node has on its disk, as one would who has taken its machine over. With another name it has a new key.
+// impersonate copies what a node has on its disk, as one would who has taken its machine over. With another name it has
+// a new key.
 func (s *tokenSite) impersonate(node, name string) *tls.Config {
 	dir := s.t.TempDir()
 	check(s.t, os.CopyFS(dir, os.DirFS(filepath.Join(s.dir, node, "credentials"))))
@@ -182,7 +195,11 @@ func (s *tokenSite) impersonate(node, name string) *tls.Config {
 }
 
 func (s *tokenSite) openStoreClient(secure *tls.Config, servers ...string) *client.Client {
-	c := must(client.Open(client.Config{Servers: s.addrsOf(servers...), TLS: secure, Network: s.network.Host("outside")}))(s.t)
+	c := must(client.Open(client.Config{
+		Servers: s.addrsOf(servers...),
+		TLS:     secure,
+		Network: s.network.Host("outside"),
+	}))(s.t)
 	s.opened = append(s.opened, c)
 	return c
 }
@@ -223,7 +240,9 @@ func TestNodesJoinByTokenAndComeBackAfterTheirCertificatesEnd(t *testing.T) {
 		time.Sleep(400 * 24 * time.Hour)
 		s.reopen(siteNodes...)
 		s.expectLogsEverywhere(siteNodes...)
-		s.within(failover, "the long-expired token is dropped", func() bool { return len(must(s.nodes["n1"].Credentials.List(s.soon()))(t)) == 3 })
+		s.within(failover, "the long-expired token is dropped", func() bool {
+			return len(must(s.nodes["n1"].Credentials.List(s.soon()))(t)) == 3
+		})
 
 		copied := s.impersonate("n3", "n3")
 		check(t, s.nodes["n3"].Leave(s.limited(time.Minute)))
@@ -243,7 +262,8 @@ func TestANodeWaitsForItsServerAndSaysWhy(t *testing.T) {
 		s.open("stranger", cluster.NewCluster)
 		s.close("n1")
 		n2 := s.start(s.config("n2", token, "stranger", "n1", "n2"))
-		if err := n2.WaitReady(s.limited(time.Minute)); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "is not of the cluster") {
+		err := n2.WaitReady(s.limited(time.Minute))
+		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "is not of the cluster") {
 			t.Error(err)
 		}
 		s.open("n1", cluster.NewCluster)
@@ -263,7 +283,11 @@ func TestBadTokensAreRefusedByName(t *testing.T) {
 		must(n1.Credentials.Revoke(s.soon(), id))(t)
 		time.Sleep(time.Second)
 
-		for token, want := range map[string]error{foreign: state.ErrOtherCluster, expired: state.ErrTokenExpired, revoked: state.ErrRevoked} {
+		for token, want := range map[string]error{
+			foreign: state.ErrOtherCluster,
+			expired: state.ErrTokenExpired,
+			revoked: state.ErrRevoked,
+		} {
 			s.expectStop(s.start(s.config("n2", token, "n1")), want)
 		}
 		expectField(t, s.start(s.config("n2", named, "n1")).WaitReady(s.soon()), "Name")
@@ -303,11 +327,15 @@ func TestBadTokensAreRefusedByName(t *testing.T) {
 		}
 		_, err = n1.Credentials.CreateToken(s.soon(), cluster.TokenOptions{Role: cluster.ClientRole, Name: "n1"})
 		expectField(t, err, "Name")
-		if _, err := s.open("plain", "").Credentials.CreateToken(s.soon(), server); !errors.Is(err, state.ErrNoAuthority) {
+		if _, err := s.open("plain", "").Credentials.CreateToken(s.soon(), server); !errors.Is(err,
+			state.ErrNoAuthority) {
 			t.Errorf("without an authority: %v", err)
 		}
-		keys := slices.DeleteFunc(must(n1.Credentials.List(s.soon()))(t), func(c state.Credential) bool { return c.Token })
-		if _, err := n1.Credentials.Revoke(s.soon(), keys[0].ID); len(keys) != 1 || !errors.Is(err, state.ErrNodeInUse) {
+		keys := slices.DeleteFunc(must(n1.Credentials.List(s.soon()))(t), func(c state.Credential) bool {
+			return c.Token
+		})
+		if _, err := n1.Credentials.Revoke(s.soon(), keys[0].ID); len(keys) != 1 ||
+			!errors.Is(err, state.ErrNodeInUse) {
 			t.Errorf("the nodes' keys are %+v, and revoking the first gives %v", keys, err)
 		}
 		s.open("n2", good, "n1") // its refusals have left nothing in its way
@@ -352,7 +380,8 @@ func TestANewDiskRevokesTheKeyOfTheOld(t *testing.T) {
 			t.Error("the key on the old disk can write")
 		}
 		all := must(n3.Credentials.List(s.soon()))(t)
-		if key := all[len(all)-1]; key.ID != s.nodeStatus(n3, "n3").Credential || key.JoinedWith != state.TokenID(token) {
+		key := all[len(all)-1]
+		if key.ID != s.nodeStatus(n3, "n3").Credential || key.JoinedWith != state.TokenID(token) {
 			t.Errorf("the newest credential is %+v", key)
 		}
 		s.close("n3")
@@ -412,11 +441,13 @@ func TestAClientIsShutOutWithItsToken(t *testing.T) {
 			t.Fatal("a client cannot write")
 		}
 		check(t, n1.WaitRevision(s.soon(), must(expiring.Credentials.Revoke(s.soon(), id))(t)))
-		if _, err := revoked.Store.Get(s.soon(), "/probe"); !strings.Contains(fmt.Sprint(err), state.ErrRevoked.Error()) {
+		_, err := revoked.Store.Get(s.soon(), "/probe")
+		if !strings.Contains(fmt.Sprint(err), state.ErrRevoked.Error()) {
 			t.Errorf("after Revoke: %v", err)
 		}
 		time.Sleep(time.Minute)
-		if _, err := expiring.Store.Get(s.soon(), "/probe"); !strings.Contains(fmt.Sprint(err), state.ErrTokenExpired.Error()) {
+		if _, err := expiring.Store.Get(s.soon(), "/probe"); !strings.Contains(fmt.Sprint(err),
+			state.ErrTokenExpired.Error()) {
 			t.Errorf("after its end: %v", err)
 		}
 		for token, want := range map[string]error{short: state.ErrTokenExpired, long: state.ErrRevoked} {
@@ -434,12 +465,16 @@ func TestPermissionsHoldForTheNameInAClientsToken(t *testing.T) {
 		cfg.Tune = func(p *cluster.Parts) {
 			tune(p)
 			p.Store.Permissions = raftstore.Permissions{{Name: "n1", Write: []string{""}}, {
-				Name: "ci", Read: []string{"/cluster/nodes/"}, Write: []string{"/probe", "/cluster/config/"}, ClientOnly: true,
+				Name:       "ci",
+				Read:       []string{"/cluster/nodes/"},
+				Write:      []string{"/probe", "/cluster/config/"},
+				ClientOnly: true,
 			}}
 		}
 		token, _ := s.createToken(s.start(cfg), cluster.TokenOptions{Role: cluster.ClientRole, Name: "ci"})
 		ci := must(s.openClient(token, "n1"))(t)
-		if _, err := ci.Credentials.CreateToken(s.soon(), cluster.TokenOptions{Role: cluster.ServerRole}); !s.canWrite(ci.Store) || !errors.Is(err, raftstore.ErrDenied) {
+		_, err := ci.Credentials.CreateToken(s.soon(), cluster.TokenOptions{Role: cluster.ServerRole})
+		if !s.canWrite(ci.Store) || !errors.Is(err, raftstore.ErrDenied) {
 			t.Errorf("making a token: %v", err)
 		}
 		for _, key := range []string{"default/first", "default/second"} { // which needs no key of workers
@@ -465,10 +500,12 @@ func TestTheAuthorityIsRestoredWithABackup(t *testing.T) {
 			token := s.openThree()
 			backup, keyFile := s.backUp(), filepath.Join(s.dir, "n1", "secrets.key")
 			var saved struct{ Seed []byte }
-			check(t, json.Unmarshal(must(os.ReadFile(filepath.Join(s.dir, "n1", "credentials", "authority.json")))(t), &saved))
+			check(t, json.Unmarshal(must(os.ReadFile(filepath.Join(s.dir, "n1", "credentials", "authority.json")))(t),
+				&saved))
 			for kv, err := range s.nodes["n1"].Store.Range(s.soon(), raftstore.Range{Prefix: "/"}) {
 				check(t, err)
-				if bytes.Contains(kv.Value, saved.Seed) || bytes.Contains(kv.Value, []byte(base64.StdEncoding.EncodeToString(saved.Seed))) {
+				if bytes.Contains(kv.Value, saved.Seed) ||
+					bytes.Contains(kv.Value, []byte(base64.StdEncoding.EncodeToString(saved.Seed))) {
 					t.Errorf("%s has the authority's key", kv.Key)
 				}
 			}
@@ -492,7 +529,9 @@ func TestTheAuthorityIsRestoredWithABackup(t *testing.T) {
 			}
 			s.expectStop(s.start(s.config("n2", token, "n1")), state.ErrOtherCluster)
 			s.within(failover, "the backup's credentials are revoked", func() bool {
-				return len(slices.DeleteFunc(must(n1.Credentials.List(s.soon()))(t), func(c state.Credential) bool { return c.Revoked })) == 1
+				return len(slices.DeleteFunc(must(n1.Credentials.List(s.soon()))(t), func(c state.Credential) bool {
+					return c.Revoked
+				})) == 1
 			})
 			token, _ = s.createToken(n1, cluster.TokenOptions{Role: cluster.ServerRole})
 			s.open("n2", token, "n1")

@@ -48,7 +48,11 @@ func (s *joinSite) startServer(name string, join ...string) *cluster.Node {
 	if s.ca != nil {
 		cert, key, err := s.ca.Issue(name, 999*24*time.Hour)
 		check(s.t, err)
-		cfg.Token, cfg.TLS = "", &tls.Config{Certificates: []tls.Certificate{must(tls.X509KeyPair(cert, key))(s.t)}, RootCAs: s.ca.Pool()}
+		cfg.Token = ""
+		cfg.TLS = &tls.Config{
+			Certificates: []tls.Certificate{must(tls.X509KeyPair(cert, key))(s.t)},
+			RootCAs:      s.ca.Pool(),
+		}
 	} else if len(join) > 0 {
 		cfg.Token, _ = s.createToken(s.nodes[join[0]], cluster.TokenOptions{Role: cluster.ServerRole})
 	}
@@ -137,7 +141,10 @@ func TestServersWithTLSTakeWorkers(t *testing.T) {
 		s.openServer("n3", "n1")
 		must(n1.Secrets.Put(s.soon(), "default/s", state.Secret{}))(t)
 		n4 := s.openServer("n4", "n1")
-		s.within(failover, "n4 reads Secrets", func() bool { _, err := n4.Secrets.Get(s.soon(), "default/s"); return err == nil })
+		s.within(failover, "n4 reads Secrets", func() bool {
+			_, err := n4.Secrets.Get(s.soon(), "default/s")
+			return err == nil
+		})
 		check(t, n1.Leave(s.limited(time.Minute)))
 		check(t, s.nodes["n2"].Leave(s.limited(time.Minute)))
 		s.open("w2", token, "n3")
@@ -196,7 +203,10 @@ func TestWorkersAreRefusedWhileAServerKnowsNone(t *testing.T) {
 		token := s.workerToken("")
 		s.close("n3")
 		// That is what an earlier version writes when it begins a session.
-		must(table.New[state.NodeInfo](n1.Store, schema.Nodes).Update(s.soon(), "n3", func(i *state.NodeInfo) error { i.Status.Session++; return nil }))(t)
+		must(table.New[state.NodeInfo](n1.Store, schema.Nodes).Update(s.soon(), "n3", func(i *state.NodeInfo) error {
+			i.Status.Session++
+			return nil
+		}))(t)
 		_, err := n1.Credentials.CreateToken(s.soon(), cluster.TokenOptions{Role: cluster.WorkerRole})
 		for _, err := range []error{err, s.refusalOf("w1", token), s.nodes["n2"].Demote(s.soon())} {
 			if !errors.Is(err, raftstore.ErrVersion) || !strings.Contains(err.Error(), "server n3") {
@@ -226,7 +236,10 @@ func TestBadTokensOfWorkersAreRefusedByName(t *testing.T) {
 		must(n1.Credentials.Revoke(s.soon(), state.TokenID(revoked)))(t)
 		time.Sleep(time.Second)
 		for token, want := range map[string]error{
-			foreign: state.ErrOtherCluster, expired: state.ErrTokenExpired, revoked: state.ErrRevoked, madeUp: state.ErrUnknownCredential,
+			foreign: state.ErrOtherCluster,
+			expired: state.ErrTokenExpired,
+			revoked: state.ErrRevoked,
+			madeUp:  state.ErrUnknownCredential,
 		} {
 			s.expectStop(s.start(s.config("w1", token, "n1")), want)
 		}
@@ -277,13 +290,17 @@ func TestATokenGivesItsWorkersLabelsAndTaints(t *testing.T) {
 	atTokenSite(t, func(s *tokenSite) {
 		const role = "node-role.kubernetes.io/edge" // a worker could not give itself that
 		n1 := s.open("n1", cluster.NewCluster)
-		given := cluster.NodeInfo{Labels: clusterparts.Labels{role: "yes"}, Taints: []scheduler.Taint{{Key: "edge", Effect: "NoSchedule"}}}
+		given := cluster.NodeInfo{
+			Labels: clusterparts.Labels{role: "yes"},
+			Taints: []scheduler.Taint{{Key: "edge", Effect: "NoSchedule"}},
+		}
 		token, id := s.createToken(n1, cluster.TokenOptions{Role: cluster.WorkerRole, Node: &given})
 		for _, name := range []string{"w1", "w2"} {
 			s.open(name, token, "n1")
 			row := must(n1.Nodes.Get(s.soon(), name))(t).Value
 			isListed := slices.ContainsFunc(must(n1.Credentials.List(s.soon()))(t), func(c state.Credential) bool {
-				return c.ID == row.Status.Credential && c.Name == name && c.Role == cluster.WorkerRole && c.JoinedWith == id
+				return c.ID == row.Status.Credential && c.Name == name && c.Role == cluster.WorkerRole &&
+					c.JoinedWith == id
 			})
 			if !isListed || row.Labels[role] != "yes" || !slices.Equal(row.Taints, given.Taints) {
 				t.Errorf("listed: %v; %+v", isListed, row)
@@ -295,7 +312,10 @@ func TestATokenGivesItsWorkersLabelsAndTaints(t *testing.T) {
 		if row := must(n1.Nodes.Get(s.soon(), "w1"))(t).Value; len(row.Labels)+len(row.Taints) > 0 {
 			t.Errorf("a restart brings back what the operator has taken: %+v", row)
 		}
-		for _, opts := range []cluster.TokenOptions{{Role: cluster.ServerRole, Node: &given}, {Role: cluster.WorkerRole, Node: &cluster.NodeInfo{Cordoned: true}}} {
+		for _, opts := range []cluster.TokenOptions{
+			{Role: cluster.ServerRole, Node: &given},
+			{Role: cluster.WorkerRole, Node: &cluster.NodeInfo{Cordoned: true}},
+		} {
 			_, err := n1.Credentials.CreateToken(s.soon(), opts)
 			expectField(t, err, "Node")
 		}
@@ -359,7 +379,8 @@ func TestAWorkerRefusesTheAuthorityBeforeARotation(t *testing.T) {
 		s.remove("n1")
 		check(t, os.Rename(dir+".old", dir))
 		s.openServer("n1")
-		if err := s.start(s.config("w1", token, "n1")).WaitReady(s.limited(2 * failover)); !strings.Contains(fmt.Sprint(err), state.ErrOtherCluster.Error()) {
+		err := s.start(s.config("w1", token, "n1")).WaitReady(s.limited(2 * failover))
+		if !strings.Contains(fmt.Sprint(err), state.ErrOtherCluster.Error()) {
 			t.Error(err)
 		}
 	})
@@ -376,7 +397,10 @@ func TestWorkersAfterARestore(t *testing.T) {
 		s.open("after", token, "n1")
 		s.open("revoked-after", token, "n1")
 		s.open("later-token", s.workerToken(""), "n1")
-		for _, id := range []string{s.nodeStatus(n1, "revoked").Credential, s.nodeStatus(n1, "revoked-after").Credential, state.TokenID(withdrawn)} {
+		for _, id := range []string{
+			s.nodeStatus(n1, "revoked").Credential, s.nodeStatus(n1, "revoked-after").Credential,
+			state.TokenID(withdrawn),
+		} {
 			must(n1.Credentials.Revoke(s.soon(), id))(t)
 		}
 		check(t, n1.Forget(s.limited(time.Minute), "forgotten"))
@@ -441,7 +465,8 @@ func TestServersWithTLSRestoreTheAuthorityOfWorkers(t *testing.T) {
 				s.remove("n2", "store")
 				s.restore(backup)
 				if left == "a key" {
-					check(t, os.Rename(filepath.Join(s.dir, "n2", "secrets.key"), filepath.Join(s.dir, "n1", "secrets.key")))
+					check(t, os.Rename(filepath.Join(s.dir, "n2", "secrets.key"),
+						filepath.Join(s.dir, "n1", "secrets.key")))
 				}
 				n1 := s.openServer("n1")
 				time.Sleep(2 * failover)

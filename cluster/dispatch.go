@@ -11,7 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// wireDispatcher lets a server take workers. A cluster with neither tokens nor TLS has none: its store is open to them anyway.
+// wireDispatcher lets a server take workers. A cluster with neither tokens nor TLS has none: its store is open to them
+// anyway.
 func (w *wiring) wireDispatcher() error {
 	if w.credentials == nil {
 		w.port.Refuse(peer.Workers)
@@ -19,10 +20,21 @@ func (w *wiring) wireDispatcher() error {
 	}
 	rules := w.parts.Workers
 	w.dispatcher = dispatcher.New(w.ctx, dispatcher.Config{
-		Server: w.name, Store: w.Store, Tables: &w.Tables, Timings: w.timings, Settings: w.cfg.agreedSettings(), Network: w.cfg.PodNetwork,
-		Peers: w.peers, Barrier: w.barrier, Secure: w.credentials.SecureWorker, FindAddon: w.findAddonForWorkers, Logger: w.log,
-		IsUp:        func() bool { return !w.heartbeat.LeaseEnd().IsZero() },
-		Permissions: rules.Permissions, ProtectedLabels: slices.Clone(rules.ProtectedLabels), ConnectRate: cmp.Or(rules.ConnectRate, 500),
+		Server:          w.name,
+		Store:           w.Store,
+		Tables:          &w.Tables,
+		Timings:         w.timings,
+		Settings:        w.cfg.agreedSettings(),
+		Network:         w.cfg.PodNetwork,
+		Peers:           w.peers,
+		Barrier:         w.barrier,
+		Secure:          w.credentials.SecureWorker,
+		FindAddon:       w.findAddonForWorkers,
+		Logger:          w.log,
+		IsUp:            func() bool { return !w.heartbeat.LeaseEnd().IsZero() },
+		Permissions:     rules.Permissions,
+		ProtectedLabels: slices.Clone(rules.ProtectedLabels),
+		ConnectRate:     cmp.Or(rules.ConnectRate, 500),
 	})
 	w.peers.Relay = w.dispatcher.DialWorker
 	if w.parts.WatchOnly { // without a row no barrier would ask it

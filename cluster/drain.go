@@ -18,8 +18,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// Cordon keeps new pods off the named node, except those of DaemonSets. Errors: raftstore.ErrNotFound if there is no such node,
-// and those of the store.
+// Cordon keeps new pods off the named node, except those of DaemonSets. Errors: raftstore.ErrNotFound if there is no
+// such node, and those of the store.
 func (n *Node) Cordon(ctx context.Context, name string) error {
 	_, err := n.updateNode(ctx, name, func(i *NodeInfo) { i.Cordoned = true })
 	return err
@@ -38,12 +38,13 @@ func (n *Node) updateNode(ctx context.Context, name string, change func(*NodeInf
 	return n.Nodes.Update(ctx, name, func(i *NodeInfo) error { change(i); return nil })
 }
 
-// Drain cordons the named node and moves its pods away, within their disruption budgets. It returns when only those of DaemonSets
-// and finished ones are left. A Deployment that may surge starts each new pod before the old one stops: see workload.Env.Drain.
-// A pod whose claim is on that node then waits for it. Draining a node that is Down overrides the eviction pause.
+// Drain cordons the named node and moves its pods away, within their disruption budgets. It returns when only those of
+// DaemonSets and finished ones are left. A Deployment that may surge starts each new pod before the old one stops: see
+// workload.Env.Drain. A pod whose claim is on that node then waits for it. Draining a node that is Down overrides the
+// eviction pause.
 //
-// The drain goes on after ctx has ended and across restarts, until [Node.Uncordon]. Errors: those of Cordon; ErrNoStore on a
-// worker; ctx's error with what the drain waits for.
+// The drain goes on after ctx has ended and across restarts, until [Node.Uncordon]. Errors: those of Cordon; ErrNoStore
+// on a worker; ctx's error with what the drain waits for.
 func (n *Node) Drain(ctx context.Context, name string) error { return n.wiring.drain(ctx, name) }
 
 func (w *wiring) drain(ctx context.Context, name string) error {
@@ -62,7 +63,8 @@ func (w *wiring) drainSelf(ctx context.Context) error {
 	if w.worker == nil {
 		return w.drain(ctx, w.name)
 	}
-	if err := cmp.Or(w.waitReady(ctx), w.setAttributes(func(a *membership.Attributes) { a.Draining = true })); err != nil {
+	err := cmp.Or(w.waitReady(ctx), w.setAttributes(func(a *membership.Attributes) { a.Draining = true }))
+	if err != nil {
 		return err
 	}
 	return w.awaitDrain(ctx, w.name, 0, true)
@@ -70,7 +72,9 @@ func (w *wiring) drainSelf(ctx context.Context) error {
 
 func (w *wiring) awaitDrain(ctx context.Context, name string, rev raftstore.Revision, byOwnWish bool) error {
 	return w.awaitNode(ctx, name, rev, func(v *view.View, i NodeInfo) (string, error) {
-		left := slices.DeleteFunc(v.Pods.By(workload.ByNode, name), func(p table.Row[*workload.Pod]) bool { return !leader.LeavesOnDrain(p.Value) })
+		left := slices.DeleteFunc(v.Pods.By(workload.ByNode, name), func(p table.Row[*workload.Pod]) bool {
+			return !leader.LeavesOnDrain(p.Value)
+		})
 		switch {
 		case byOwnWish && !i.Status.Draining:
 			return "its server has yet to hear of it", nil
@@ -84,7 +88,9 @@ func (w *wiring) awaitDrain(ctx context.Context, name string, rev raftstore.Revi
 }
 
 // awaitNode waits until waitingFor has nothing to say about a node.
-func (w *wiring) awaitNode(ctx context.Context, name string, rev raftstore.Revision, waitingFor func(*view.View, NodeInfo) (string, error)) error {
+func (w *wiring) awaitNode(
+	ctx context.Context, name string, rev raftstore.Revision, waitingFor func(*view.View, NodeInfo) (string, error),
+) error {
 	ctx, cancel := w.untilStopped(ctx)
 	defer cancel()
 	v, err := w.awaitCaches(ctx)
@@ -108,9 +114,10 @@ func (w *wiring) awaitNode(ctx context.Context, name string, rev raftstore.Revis
 	return err
 }
 
-// Forget removes a node that is gone for good, from the Nodes, from the store's voters and from gossip, and revokes the key that it
-// has joined with. Its pods move, even while evictions are paused. Its claims stay until they are deleted. A node that it does not
-// know is no error. A worker may still be Up: it is shut out at once, and Forget returns when its lease has ended and its pods have moved.
+// Forget removes a node that is gone for good, from the Nodes, from the store's voters and from gossip, and revokes the
+// key that it has joined with. Its pods move, even while evictions are paused. Its claims stay until they are deleted.
+// A node that it does not know is no error. A worker may still be Up: it is shut out at once, and Forget returns when
+// its lease has ended and its pods have moved.
 //
 // Errors: ErrNodeInUse if a server is not Down or Lost, or a new node is taking the name; ErrNoStore on a worker;
 // those of raftstore.Store.Forget.
@@ -144,12 +151,14 @@ func (w *wiring) forget(ctx context.Context, name string) error {
 	return nil
 }
 
-// shutOutWorker takes a worker's key and its pods' traffic, and waits for the end of its lease, which its pods with AtMostOne rely on.
+// shutOutWorker takes a worker's key and its pods' traffic, and waits for the end of its lease, which its pods with
+// AtMostOne rely on.
 func (w *wiring) shutOutWorker(ctx context.Context, name string) error {
 	if w.Store == nil {
 		return ErrNoStore
 	}
-	if row, _ := w.Nodes.Get(ctx, name); w.credentials == nil || name == "" || row.Value.Status.Replaced { // deleteNodeRow has the error
+	if row, _ := w.Nodes.Get(ctx, name); w.credentials == nil || name == "" || row.Value.Status.Replaced {
+		// deleteNodeRow has the error.
 		return nil
 	}
 	rev, err := w.credentials.ForgetWorker(ctx, name)
@@ -165,7 +174,9 @@ func (w *wiring) shutOutWorker(ctx context.Context, name string) error {
 		}
 		for _, row := range v.Pods.By(workload.ByNode, name) {
 			if row.Value.Status.Ready {
-				_, _ = w.Pods.Report(ctx, row.Value, func(s *workload.PodStatus) { s.Ready, s.Message = false, "node "+name+" is shut out" })
+				_, _ = w.Pods.Report(ctx, row.Value, func(s *workload.PodStatus) {
+					s.Ready, s.Message = false, "node "+name+" is shut out"
+				})
 			}
 		}
 		return "it is shut out, and its lease has yet to end", nil
@@ -203,8 +214,9 @@ func (w *wiring) deleteNodeRow(ctx context.Context, name string) error {
 	return err
 }
 
-// Leave takes this node out of the cluster for good, and closes it: it drains the node, stops the pods of DaemonSets, removes the
-// node's row, rules and routes, and gives up its vote and its credentials. Dir stays, with the directories of its claims.
+// Leave takes this node out of the cluster for good, and closes it: it drains the node, stops the pods of DaemonSets,
+// removes the node's row, rules and routes, and gives up its vote and its credentials. Dir stays, with the directories
+// of its claims.
 //
 // If the drain fails, Leave returns its error, and the node keeps running and draining. After that it always closes.
 func (n *Node) Leave(ctx context.Context) error { return n.wiring.leave(ctx) }
@@ -242,7 +254,8 @@ func (w *wiring) leave(ctx context.Context) error {
 func (w *wiring) leaveServers(ctx context.Context) error {
 	var errs []error
 	w.stoppingParts.Store(true)
-	if w.parts.Store != nil && len(w.Store.Peers()) > 1 { // while it still counts towards the majority that has to agree
+	if w.parts.Store != nil && len(w.Store.Peers()) > 1 {
+		// While it still counts towards the majority that has to agree.
 		if err := w.Store.Forget(ctx, w.cfg.Name); !errors.Is(err, raftstore.ErrRemoved) {
 			errs = append(errs, err)
 		}

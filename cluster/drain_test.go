@@ -57,7 +57,8 @@ func TestDrainStartsTheNewPodFirst(t *testing.T) {
 				set.MaxSurge, set.MinReady = c.surge, time.Second
 				must(n.Services.Put(s.ctx, "default/web", webService()))(t)
 				s.rollOutOn("n2", "default/web", set)
-				fewest, stopLoad := s.watchFewestHealthy(n, must(clusterparts.ParseSelector("app=web"))(t)), s.startLoad(n, "web.default:http")
+				fewest := s.watchFewestHealthy(n, must(clusterparts.ParseSelector("app=web"))(t))
+				stopLoad := s.startLoad(n, "web.default:http")
 				began := time.Now()
 				check(t, s.drainWithin(c.most, n, "n2"))
 				took := time.Since(began)
@@ -69,8 +70,11 @@ func TestDrainStartsTheNewPodFirst(t *testing.T) {
 				if requests, failures := stopLoad(); requests == 0 || len(failures) > 0 {
 					t.Error(requests, failures)
 				}
-				if low := fewest(); low != c.replicas || took < c.least || starts != 2*c.replicas || len(s.runs()) != c.replicas || status.Message != "" {
-					t.Errorf("%d pods served at the worst; %v, %d starts, %v, %+v", low, took, starts, s.runsByNode(), status)
+				low := fewest()
+				if low != c.replicas || took < c.least || starts != 2*c.replicas || len(s.runs()) != c.replicas ||
+					status.Message != "" {
+					t.Errorf("%d pods served at the worst; %v, %d starts, %v, %+v",
+						low, took, starts, s.runsByNode(), status)
 				}
 			})
 		})
@@ -84,18 +88,23 @@ func TestDrainEvictsWhereNoNewPodMayComeFirst(t *testing.T) {
 		"no surge":    func(s *workload.Set) { s.MaxUnavailable = 1 },
 		"stateful":    func(s *workload.Set) { s.Kind = workload.StatefulSet },
 		"the old one is in the way": func(s *workload.Set) {
-			s.Pod.PodAntiAffinity = []scheduler.PodTerm{{Selector: must(clusterparts.ParseSelector("app=web"))(t), TopologyKey: "site"}}
+			s.Pod.PodAntiAffinity = []scheduler.PodTerm{
+				{Selector: must(clusterparts.ParseSelector("app=web"))(t), TopologyKey: "site"},
+			}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: serveSlowly, Labels: clusterparts.Labels{"site": "a"}}}, func(s *simulation) {
+			simulate(t, cluster.LocalConfig{
+				Node: cluster.Config{Run: serveSlowly, Labels: clusterparts.Labels{"site": "a"}},
+			}, func(s *simulation) {
 				n, set := s.Node("n1"), webSet(1, "1")
 				change(&set)
 				s.rollOutOn("n2", "default/web", set)
 				key := s.runs()[0].Key()
 				check(t, s.drainWithin(1500*time.Millisecond, n, "n2"))
 				time.Sleep(failover)
-				if starts := s.startsByPod(); len(starts) != 1 || starts[key] != 2 || s.countPods(n) != 1 || !s.pod(n, key).Status.Ready {
+				starts := s.startsByPod()
+				if len(starts) != 1 || starts[key] != 2 || s.countPods(n) != 1 || !s.pod(n, key).Status.Ready {
 					t.Error(starts)
 				}
 			})
@@ -122,7 +131,8 @@ func TestDrainWhoseNewPodIsNotReady(t *testing.T) {
 		expectWaiting := func(d time.Duration, pods int, reason string) {
 			t.Helper()
 			err := s.drainWithin(d, n, old.Status.Node)
-			if err == nil || !strings.Contains(err.Error(), reason) || s.countPods(n) != pods || s.startsByPod()[old.Key()] != 1 || !s.pod(n, old.Key()).Status.Ready {
+			if err == nil || !strings.Contains(err.Error(), reason) || s.countPods(n) != pods ||
+				s.startsByPod()[old.Key()] != 1 || !s.pod(n, old.Key()).Status.Ready {
 				t.Fatalf("%v; %v", err, s.startsByPod())
 			}
 		}
@@ -131,7 +141,10 @@ func TestDrainWhoseNewPodIsNotReady(t *testing.T) {
 		check(t, n.Uncordon(s.ctx, old.Status.Node))
 		s.within(time.Second, "the successor goes", func() bool { return s.countPods(n) == 1 })
 
-		must(n.Budgets.Put(s.ctx, "default/web", workload.Budget{Selector: must(clusterparts.ParseSelector("app=web"))(t), MinAvailable: 1}))(t)
+		must(n.Budgets.Put(s.ctx, "default/web", workload.Budget{
+			Selector:     must(clusterparts.ParseSelector("app=web"))(t),
+			MinAvailable: 1,
+		}))(t)
 		expectWaiting(failover, 1, "budget is exhausted") // one that allows nothing pins its pods
 		must(n.Budgets.Delete(s.ctx, "default/web"))(t)
 

@@ -20,7 +20,9 @@ func Example() {
 		if err != nil {
 			return err
 		}
-		return http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, r.Env["GREETING"]) }))
+		return http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprintln(w, r.Env["GREETING"])
+		}))
 	}
 	ctx := context.Background()
 	dir, _ := os.MkdirTemp("", "example")
@@ -32,10 +34,17 @@ func Example() {
 	defer node.Close()
 
 	app := clusterparts.Labels{"app": "web"}
-	pod := workload.Pod{Labels: app, Env: map[string]string{"GREETING": "hello"}, Ports: []clusterparts.PodPort{{Name: "http", Port: 8080}}}
+	pod := workload.Pod{
+		Labels: app,
+		Env:    map[string]string{"GREETING": "hello"},
+		Ports:  []clusterparts.PodPort{{Name: "http", Port: 8080}},
+	}
 	node.Sets.Put(ctx, "default/web", workload.Set{Replicas: 3, Pod: pod})
 	status, _ := node.Sets.Wait(ctx, "default/web")
-	rev, _ := node.Services.Put(ctx, "default/web", clusterparts.Service{Selector: app, Ports: []clusterparts.ServicePort{{Port: 8080}}})
+	rev, _ := node.Services.Put(ctx, "default/web", clusterparts.Service{
+		Selector: app,
+		Ports:    []clusterparts.ServicePort{{Port: 8080}},
+	})
 	node.WaitRevision(ctx, rev)
 
 	client := http.Client{Transport: &http.Transport{DialContext: node.Dialer.DialContext, DisableKeepAlives: true}}
@@ -108,7 +117,13 @@ func Example_workers() {
 		fmt.Println("it runs on", r.Status.Node)
 		return nil
 	}
-	worker, err := cluster.Open(cluster.Config{Name: "w1", Dir: dir + "/w1", Join: []string{server.Addr().String()}, Token: token, Run: run})
+	worker, err := cluster.Open(cluster.Config{
+		Name:  "w1",
+		Dir:   dir + "/w1",
+		Join:  []string{server.Addr().String()},
+		Token: token,
+		Run:   run,
+	})
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -22,19 +22,21 @@ type ExecOptions = state.ExecOptions
 // ErrNotRunning means that a pod, or the container that was named, does not run at present.
 var ErrNotRunning = state.ErrNotRunning
 
-// Exec runs a command in the pod with that key, on whichever node it is, and returns when it has ended. The end of ctx kills it, and so
-// does the end of the pod or of either node. Without a Command it attaches to the container until that or ctx ends.
+// Exec runs a command in the pod with that key, on whichever node it is, and returns when it has ended. The end of ctx
+// kills it, and so does the end of the pod or of either node. Without a Command it attaches to the container until that
+// or ctx ends.
 //
-// Errors: *state.ExitError if the command has failed; *clusterparts.FieldError; raftstore.ErrNotFound if there is no such pod;
-// [ErrNotRunning]; errors.ErrUnsupported if the pod's runner cannot do that; io.ErrUnexpectedEOF if the connection breaks or is silent for
-// 10 s; ErrNoStore; those of the store, and of connecting to the pod's node.
+// Errors: *state.ExitError if the command has failed; *clusterparts.FieldError; raftstore.ErrNotFound if there is no
+// such pod; [ErrNotRunning]; errors.ErrUnsupported if the pod's runner cannot do that; io.ErrUnexpectedEOF if the
+// connection breaks or is silent for 10 s; ErrNoStore; those of the store, and of connecting to the pod's node.
 func (n *Node) Exec(ctx context.Context, podKey string, opts ExecOptions) error {
 	return n.wiring.exec(ctx, podKey, opts)
 }
 
-// DialPod connects to a TCP port of the pod with that key, on whichever node it is, as kubectl port-forward does. It goes through the
-// nodes' port, past policies. With a network namespace any port can be reached, also on the pod's localhost; otherwise only its Ports.
-// ctx limits only the dialing, and the end of either direction closes both. Errors: those of [Node.Exec] that apply, and of connecting.
+// DialPod connects to a TCP port of the pod with that key, on whichever node it is, as kubectl port-forward does. It
+// goes through the nodes' port, past policies. With a network namespace any port can be reached, also on the pod's
+// localhost; otherwise only its Ports. ctx limits only the dialing, and the end of either direction closes both.
+// Errors: those of [Node.Exec] that apply, and of connecting.
 func (n *Node) DialPod(ctx context.Context, podKey string, port uint16) (net.Conn, error) {
 	return n.wiring.dialPod(ctx, podKey, port)
 }
@@ -42,7 +44,11 @@ func (n *Node) DialPod(ctx context.Context, podKey string, port uint16) (net.Con
 func findContainer(p *workload.Pod, name string) (workload.Container, error) {
 	c, found := p.FindContainer(name)
 	if !found {
-		return c, &clusterparts.FieldError{Object: "Pod " + p.Key(), Path: "Container", Reason: fmt.Sprintf("is %.70q; the pod has no such container", name)}
+		return c, &clusterparts.FieldError{
+			Object: "Pod " + p.Key(),
+			Path:   "Container",
+			Reason: fmt.Sprintf("is %.70q; the pod has no such container", name),
+		}
 	}
 	return c, nil
 }
@@ -74,7 +80,10 @@ func (w *wiring) exec(ctx context.Context, podKey string, opts ExecOptions) erro
 	if err != nil {
 		return err
 	}
-	c, err := w.dialNode(ctx, pod.Status.Node, podexec.Request, podexec.Target{Pod: podKey, Placement: pod.Status.Placement})
+	c, err := w.dialNode(ctx, pod.Status.Node, podexec.Request, podexec.Target{
+		Pod:       podKey,
+		Placement: pod.Status.Placement,
+	})
 	if err != nil {
 		return err
 	}
@@ -89,7 +98,14 @@ func (w *wiring) acceptExec(_ string, args json.RawMessage) (func(context.Contex
 	}
 	return func(ctx context.Context, c *peer.Conn) error {
 		return podexec.Serve(ctx, c, func(ctx context.Context, o ExecOptions) error {
-			e := runner.Exec{Command: o.Command, Stdin: o.Stdin, Stdout: o.Stdout, Stderr: o.Stderr, TTY: o.TTY, Resize: o.Resize}
+			e := runner.Exec{
+				Command: o.Command,
+				Stdin:   o.Stdin,
+				Stdout:  o.Stdout,
+				Stderr:  o.Stderr,
+				TTY:     o.TTY,
+				Resize:  o.Resize,
+			}
 			return w.agent.Exec(ctx, to.Pod, to.Placement, o.Container, e)
 		})
 	}, nil
@@ -113,7 +129,10 @@ func (w *wiring) dialPod(ctx context.Context, podKey string, port uint16) (net.C
 	if err != nil {
 		return nil, err
 	}
-	c, err := w.dialNode(ctx, pod.Status.Node, dialRequest, dialTarget{podexec.Target{Pod: podKey, Placement: pod.Status.Placement}, port})
+	c, err := w.dialNode(ctx, pod.Status.Node, dialRequest, dialTarget{
+		podexec.Target{Pod: podKey, Placement: pod.Status.Placement},
+		port,
+	})
 	if err != nil {
 		return nil, err
 	}

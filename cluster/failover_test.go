@@ -22,7 +22,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// The worst case: the node that leads the store and the controllers is cut off with its pods. One unit is one cut; bench has the same in real time.
+// The worst case: the node that leads the store and the controllers is cut off with its pods. One unit is one cut;
+// bench has the same in real time.
 func TestPodsRunElsewhereWithinFailover(t *testing.T) {
 	for _, limit := range []time.Duration{2 * time.Second, 5 * time.Second, 10 * time.Second} {
 		t.Run(fmt.Sprint(limit), func(t *testing.T) {
@@ -86,11 +87,16 @@ func counter(t *testing.T) func(context.Context, cluster.Running) error {
 }
 
 func exclusiveSet(version int) workload.Set {
-	return workload.Set{Kind: workload.StatefulSet, Replicas: 2, Unordered: true, Pod: workload.Pod{AtMostOne: true, Image: strconv.Itoa(version)}}
+	return workload.Set{
+		Kind:      workload.StatefulSet,
+		Replicas:  2,
+		Unordered: true,
+		Pod:       workload.Pod{AtMostOne: true, Image: strconv.Itoa(version)},
+	}
 }
 
-// Links have latency, so a cut a moment after an update meets each step of a pod's life. The simulation counts the copies. One unit
-// is ten cuts: scale 5 makes 1,000.
+// Links have latency, so a cut a moment after an update meets each step of a pod's life. The simulation counts the
+// copies. One unit is ten cuts: scale 5 makes 1,000.
 func TestAtMostOneNeverRunsTwice(t *testing.T) {
 	cutAtEachStep(t, cluster.LocalConfig{}, (*simulation).disturbNode)
 }
@@ -113,7 +119,9 @@ func TestAtMostOneNeverRunsTwiceOnWorkers(t *testing.T) {
 	})
 }
 
-func cutAtEachStep(t *testing.T, cfg cluster.LocalConfig, disturb func(*simulation, *rand.Rand, string, time.Duration)) {
+func cutAtEachStep(
+	t *testing.T, cfg cluster.LocalConfig, disturb func(*simulation, *rand.Rand, string, time.Duration),
+) {
 	for seed := range scale.Seeds(t, scale.ForRace(20, 10)) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		limit := []time.Duration{2 * time.Second, 3 * time.Second, 5 * time.Second}[rng.IntN(3)]
@@ -172,18 +180,22 @@ func TestFenceRefusesAReplacedCopy(t *testing.T) {
 		must(other.Store.Put(s.ctx, "/data", nil, raftstore.If(old.Fence)))(t)
 		s.Partition(old.Status.Node)
 		s.within(failover, "a second copy runs", func() bool { return len(s.runs()) == 2 })
-		if _, err := other.Store.Put(s.ctx, "/data", nil, raftstore.If(old.Fence)); !errors.Is(err, raftstore.ErrConflict) {
+		_, err := other.Store.Put(s.ctx, "/data", nil, raftstore.If(old.Fence))
+		if !errors.Is(err, raftstore.ErrConflict) {
 			t.Errorf("the old copy may write: %v", err)
 		}
 		// Back on its first node, it is still another copy.
 		s.Heal()
-		s.within(time.Minute, "the node is back", func() bool { return s.nodeStatus(other, old.Status.Node).State == cluster.Up && len(s.runs()) == 1 })
+		s.within(time.Minute, "the node is back", func() bool {
+			return s.nodeStatus(other, old.Status.Node).State == cluster.Up && len(s.runs()) == 1
+		})
 		for s.runs()[0].Status.Node != old.Status.Node {
 			check(t, other.Drain(s.ctx, s.runs()[0].Status.Node))
 			s.within(time.Second, "it has moved", func() bool { return len(s.runs()) == 1 })
 		}
 		must(other.Store.Put(s.ctx, "/data", nil, raftstore.If(s.runs()[0].Fence)))(t)
-		if _, err := other.Store.Put(s.ctx, "/data", nil, raftstore.If(old.Fence)); !errors.Is(err, raftstore.ErrConflict) {
+		if _, err := other.Store.Put(s.ctx, "/data", nil, raftstore.If(old.Fence)); !errors.Is(err,
+			raftstore.ErrConflict) {
 			t.Errorf("the first copy may write again: %v", err)
 		}
 	})
@@ -212,7 +224,13 @@ func TestWithoutMajorityPodsRunOnExceptAtMostOne(t *testing.T) {
 		crash["plain-0"]()
 		mu.Unlock()
 		time.Sleep(time.Second)
-		want := map[string]int{"default/plain-0": 2, "default/plain-1": 1, "default/plain-2": 1, "default/room-0": 1, "default/room-1": 1}
+		want := map[string]int{
+			"default/plain-0": 2,
+			"default/plain-1": 1,
+			"default/plain-2": 1,
+			"default/room-0":  1,
+			"default/room-1":  1,
+		}
 		if got := s.startsByPod(); len(s.runs()) != 3 || !maps.Equal(got, want) || n.Stats().Ready {
 			t.Errorf("without a majority: %v, starts %v", s.runsByNode(), got)
 		}
@@ -230,12 +248,14 @@ func TestPodsOfADownNodeLeaveTheirServicesBeforeTheyMove(t *testing.T) {
 		s.rollOut(n, "default/web", webSet(4, "1"))
 		must(n.Services.Put(s.ctx, "default/web", webService()))(t)
 		countEndpoints := func() int {
-			targets, _ := must(clusterparts.Collect(s.ctx, n.Endpoints.Watch))(t)["default/web"].For("http", false, "n1", "", clusterparts.ToVIP)
+			targets, _ := must(clusterparts.Collect(s.ctx, n.Endpoints.Watch))(t)["default/web"].For("http", false,
+				"n1", "", clusterparts.ToVIP)
 			return len(targets)
 		}
 		s.within(time.Second, "four endpoints", func() bool { return countEndpoints() == 4 })
 		s.Partition("n4")
-		s.within(21*time.Second, "three endpoints", func() bool { return countEndpoints() == 3 }) // a lease and a heartbeat
+		// A lease and a heartbeat.
+		s.within(21*time.Second, "three endpoints", func() bool { return countEndpoints() == 3 })
 		s.Heal()
 		s.within(14*time.Second, "four endpoints again", func() bool { return countEndpoints() == 4 })
 		time.Sleep(time.Minute)
@@ -258,7 +278,8 @@ func TestBrakeHoldsWhileMostNodesAreDown(t *testing.T) {
 		s.rollOut(n, "default/web", webSet(4, "1"))
 		s.Partition("n4", "n5", "n6")
 		time.Sleep(5 * failover)
-		if status := s.nodeStatus(n, "n4"); len(s.runs()) != 4 || n.Stats().Braked != 3 || !strings.Contains(status.Message, "3 of the 4") {
+		status := s.nodeStatus(n, "n4")
+		if len(s.runs()) != 4 || n.Stats().Braked != 3 || !strings.Contains(status.Message, "3 of the 4") {
 			t.Fatalf("%v, %+v", s.runsByNode(), status)
 		}
 		// An operator confirms that one is gone. Two of the other three are still most.
@@ -268,7 +289,9 @@ func TestBrakeHoldsWhileMostNodesAreDown(t *testing.T) {
 			t.Fatalf("%v", s.runsByNode())
 		}
 		s.Partition("n4", "n5")
-		s.within(time.Minute, "the brake opens", func() bool { return s.nodeStatus(n, "n5").State == cluster.Lost && len(s.runs()) == 6 })
+		s.within(time.Minute, "the brake opens", func() bool {
+			return s.nodeStatus(n, "n5").State == cluster.Lost && len(s.runs()) == 6
+		})
 		if status := s.nodeStatus(n, "n6"); status.State != cluster.Up || status.Braked || n.Stats().Braked != 0 {
 			t.Errorf("%+v", status)
 		}

@@ -37,8 +37,14 @@ func (w *wiring) loadCaches(ctx context.Context) error {
 
 func (w *wiring) startFollowers(v *view.View) {
 	w.planes.Start(w.ctx, dataplane.Watches{
-		Pods: table.WatchBorrowed(v.Pods), Nodes: v.Nodes.Watch, Services: v.Services.Watch, Slices: v.Slices.Watch,
-		Namespaces: v.Namespaces.Watch, Policies: v.Policies.Watch, ClusterPolicies: v.ClusterPolicies.Watch, PodCount: v.Pods.Len(),
+		Pods:            table.WatchBorrowed(v.Pods),
+		Nodes:           v.Nodes.Watch,
+		Services:        v.Services.Watch,
+		Slices:          v.Slices.Watch,
+		Namespaces:      v.Namespaces.Watch,
+		Policies:        v.Policies.Watch,
+		ClusterPolicies: v.ClusterPolicies.Watch,
+		PodCount:        v.Pods.Len(),
 	}, w.keepRunning)
 	w.keepRunning("routes", w.network.Maintain)
 	w.keepRunning("reach", w.network.CheckReach)
@@ -60,7 +66,9 @@ func (w *wiring) startFollowers(v *view.View) {
 		w.keepRunning("keys of Secrets", func(ctx context.Context) error { return w.shareSecretKeys(ctx, v) })
 	}
 	if w.dispatcher != nil {
-		w.keepRunning("shares of workers", func(ctx context.Context) error { return w.dispatcher.FollowStore(ctx, v.Pods) })
+		w.keepRunning("shares of workers", func(ctx context.Context) error {
+			return w.dispatcher.FollowStore(ctx, v.Pods)
+		})
 	}
 	w.keepRunning("barrier", func(ctx context.Context) error { return w.election.Observe(ctx, w.useHub) })
 	if w.mayLead() {
@@ -83,7 +91,8 @@ func (w *wiring) resolveForPods(ctx context.Context) error {
 // useHub keeps the barrier connected to a leader during its term.
 func (w *wiring) useHub(term context.Context, hub leader.Candidate) {
 	w.repeatLoop(term, "barrier", func(ctx context.Context) error {
-		return fmt.Errorf("%w: %w", errQuietRetry, w.barrier.TalkTo(ctx, hub.Name, hub.Addr)) // the hub names the nodes that it misses
+		// The hub names the nodes that it misses.
+		return fmt.Errorf("%w: %w", errQuietRetry, w.barrier.TalkTo(ctx, hub.Name, hub.Addr))
 	})
 }
 
@@ -108,7 +117,9 @@ func (w *wiring) waitLocally(ctx context.Context, rev raftstore.Revision) error 
 	if err != nil {
 		return err
 	}
-	waits := []func(context.Context, uint64) error{w.replica.WaitRevision, v.WaitRevision, w.planes.WaitRevision, w.parts.WaitRevision}
+	waits := []func(context.Context, uint64) error{
+		w.replica.WaitRevision, v.WaitRevision, w.planes.WaitRevision, w.parts.WaitRevision,
+	}
 	if w.agent != nil {
 		waits = append(waits, w.agent.WaitRevision, w.volumes.WaitRevision)
 	}

@@ -18,7 +18,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// The directory of a node in format version 1. It was written once, by this test with -freeze, and must not be written again.
+// The directory of a node in format version 1. It was written once, by this test with -freeze, and must not be written
+// again.
 const frozenNode = "testdata/format1.zip"
 
 var freeze = flag.Bool("freeze", false, "write "+frozenNode+" if it is missing")
@@ -63,7 +64,11 @@ func oneNodeOnDisk(dir string) cluster.LocalConfig {
 		}
 		return servePodName(ctx, r)
 	}
-	return cluster.LocalConfig{Nodes: 1, Dir: dir, Node: cluster.Config{Run: run, Tune: func(p *cluster.Parts) { p.Store.FS = nil }}}
+	return cluster.LocalConfig{
+		Nodes: 1,
+		Dir:   dir,
+		Node:  cluster.Config{Run: run, Tune: func(p *cluster.Parts) { p.Store.FS = nil }},
+	}
 }
 
 // summarizeNode returns what must survive: the keys, what the rows mean, and the pods that run.
@@ -81,7 +86,8 @@ func (s *simulation) summarizeNode(n *cluster.Node) map[string]string {
 		summary["status of "+row.Key] = fmt.Sprint(v.State, v.Replicas, v.Updated, v.Succeeded, len(v.Templates))
 	}
 	for _, r := range s.runs() {
-		summary["run of "+r.Key()] = fmt.Sprint(r.Status.Placement, r.Status.Addrs, r.Status.Restarts, r.Image, len(r.Volumes))
+		summary["run of "+r.Key()] = fmt.Sprint(r.Status.Placement, r.Status.Addrs, r.Status.Restarts, r.Image,
+			len(r.Volumes))
 	}
 	node := must(n.Nodes.Get(s.ctx, "n1"))(s.t).Value
 	summary["node"] = fmt.Sprint(node.Labels, node.Status.State, node.Status.Prefixes)
@@ -96,7 +102,12 @@ func freezeNode(t *testing.T) {
 		n := s.Node("n1")
 		s.rollOut(n, "default/web", webSet(2, "1"))
 		s.rollOut(n, "default/web", webSet(2, "2"))
-		s.rollOut(n, "default/db", workload.Set{Kind: workload.StatefulSet, Replicas: 1, Claims: []workload.Claim{{Name: "data"}}, DeleteClaimsWithSet: true})
+		s.rollOut(n, "default/db", workload.Set{
+			Kind:                workload.StatefulSet,
+			Replicas:            1,
+			Claims:              []workload.Claim{{Name: "data"}},
+			DeleteClaimsWithSet: true,
+		})
 		s.rollOut(n, "default/daemon", workload.Set{Kind: workload.DaemonSet})
 		s.rollOut(n, "default/job", workload.Set{Kind: workload.Job, Completions: 2, Indexed: true})
 		s.rollOut(n, "default/cron", workload.Set{Kind: workload.CronJob, Schedule: "0 3 * * *"})
@@ -109,7 +120,8 @@ func freezeNode(t *testing.T) {
   template: {metadata: {labels: {app: api}}, spec: {containers: [{name: api, image: api}]}}}}`))
 		check(t, err)
 		time.Sleep(time.Second)
-		check(t, os.WriteFile(filepath.Join(dir, "summary.json"), must(json.MarshalIndent(s.summarizeNode(n), "", "\t"))(t), 0o600))
+		check(t, os.WriteFile(filepath.Join(dir, "summary.json"),
+			must(json.MarshalIndent(s.summarizeNode(n), "", "\t"))(t), 0o600))
 		check(t, n.Close())
 		file := must(os.Create(frozenNode))(t)
 		archive := zip.NewWriter(file)

@@ -46,7 +46,8 @@ func TestAcceptedConnectionsEndWithTheirPod(t *testing.T) {
 				began := time.Now()
 				conn.SetDeadline(began.Add(20 * time.Second))
 				_, err := conn.Read(make([]byte, 1))
-				if took := time.Since(began); errors.Is(err, os.ErrDeadlineExceeded) || took < c.answers || took > c.answers+time.Second {
+				took := time.Since(began)
+				if errors.Is(err, os.ErrDeadlineExceeded) || took < c.answers || took > c.answers+time.Second {
 					s.t.Errorf("the connection ends after %v with %v, want %v", took, err, c.answers)
 				}
 			})
@@ -63,7 +64,11 @@ func TestRunIsNotCalledForAnAtMostOnePodThatHasStopped(t *testing.T) {
 	}
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: run}}, func(s *simulation) {
 		n := s.Node("n1")
-		s.rollOut(n, "default/shard", workload.Set{Kind: workload.StatefulSet, Replicas: 1, Pod: workload.Pod{AtMostOne: true}})
+		s.rollOut(n, "default/shard", workload.Set{
+			Kind:     workload.StatefulSet,
+			Replicas: 1,
+			Pod:      workload.Pod{AtMostOne: true},
+		})
 		first := must(n.Pods.Get(s.ctx, "default/shard-0"))(s.t).Value.Status.Node
 		s.Node(first).Close()
 		time.Sleep(3 * failover)

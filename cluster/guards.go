@@ -9,8 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// writtenGuards returns the guards in the manifest of a pod or of its set. It reads the local replica, since a pod restarts without
-// a majority. Without a manifest there is nothing to warn of.
+// writtenGuards returns the guards in the manifest of a pod or of its set. It reads the local replica, since a pod
+// restarts without a majority. Without a manifest there is nothing to warn of.
 func (w *wiring) writtenGuards(ctx context.Context, p workload.Pod) []string {
 	if p.Origin.Kind != "" {
 		revision, _ := workload.RevisionOn(ctx, w.Share.KV, p)

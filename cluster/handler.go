@@ -25,17 +25,19 @@ import (
 //
 //	mux.Handle("/cluster/", http.StripPrefix("/cluster", node.Handler()))
 //
-// The handler has no authentication: whoever reaches it sees names, addresses, policies and messages. It never shows a pod's
-// arguments, Env, Data, annotations or log. But messages quote the errors of Config.Run and of probes, and those may have the
-// name of a program, the path of an HTTP probe, or what the Command of a failed probe has printed. The handler changes nothing, and
-// allows only GET and HEAD. Package cluster/apiserver serves the same page with a login, and there it has logs, images and actions.
+// The handler has no authentication: whoever reaches it sees names, addresses, policies and messages. It never shows a
+// pod's arguments, Env, Data, annotations or log. But messages quote the errors of Config.Run and of probes, and those
+// may have the name of a program, the path of an HTTP probe, or what the Command of a failed probe has printed. The
+// handler changes nothing, and allows only GET and HEAD. Package cluster/apiserver serves the same page with a login,
+// and there it has logs, images and actions.
 //
-// It reads only this node's memory, so it also answers before the node is ready, without a majority, and after Close. It does no
-// work between requests, except that a request makes the node fetch the [Node.Usage] of the pods selected, from at most 200
-// nodes, and the counters of the servers' gateways, for the next one.
+// It reads only this node's memory, so it also answers before the node is ready, without a majority, and after Close.
+// It does no work between requests, except that a request makes the node fetch the [Node.Usage] of the pods selected,
+// from at most 200 nodes, and the counters of the servers' gateways, for the next one.
 // All viewers share one state, which is computed at most twice a second, and less often where that would take
-// more than about a tenth of the time. Each state serves 32 different queries; further ones get status 429 until the next. Long lists
-// are cut, keeping what is in trouble, and their member "omitted" counts the rest. Later versions may add members to the JSON.
+// more than about a tenth of the time. Each state serves 32 different queries; further ones get status 429 until the
+// next. Long lists are cut, keeping what is in trouble, and their member "omitted" counts the rest. Later versions may
+// add members to the JSON.
 func (n *Node) Handler() http.Handler { return n.wiring.handler() }
 
 // handler alone refers to the page, so that the linker drops it from a program that does not call Handler.
@@ -47,12 +49,29 @@ func (w *wiring) handler() http.Handler {
 func (w *wiring) newPage() http.Handler {
 	p := &w.parts
 	return page.NewHandler(w.ctx, page.Sources{
-		Cluster: w.cfg.Cluster, Node: w.name, Addr: w.addr, Network: w.cfg.PodNetwork,
-		Store: w.Store, Tables: &w.Tables, Members: w.Members, Endpoints: w.Endpoints, Policy: w.Policy, Enforcer: w.Enforcer,
-		DryRun: p.Enforcer != nil && p.Enforcer.DryRun, ProxyChecks: p.Proxy != nil && p.Proxy.Admit == nil && p.Proxy.Mode == proxy.Userspace,
-		View: w.caches.Load, Loaded: w.planes.Loaded, WaitEndpoints: w.planes.WaitEndpoints,
-		UnservedServices: w.unservedServices, UnreachableNodes: func() []string { return w.network.Unreachable() },
-		Leader: w.leader, Health: w.health, Events: w.events.Latest, Metrics: w.metrics, Usage: w.usageForPage, Traffic: w.trafficForPage,
+		Cluster:          w.cfg.Cluster,
+		Node:             w.name,
+		Addr:             w.addr,
+		Network:          w.cfg.PodNetwork,
+		Store:            w.Store,
+		Tables:           &w.Tables,
+		Members:          w.Members,
+		Endpoints:        w.Endpoints,
+		Policy:           w.Policy,
+		Enforcer:         w.Enforcer,
+		DryRun:           p.Enforcer != nil && p.Enforcer.DryRun,
+		ProxyChecks:      p.Proxy != nil && p.Proxy.Admit == nil && p.Proxy.Mode == proxy.Userspace,
+		View:             w.caches.Load,
+		Loaded:           w.planes.Loaded,
+		WaitEndpoints:    w.planes.WaitEndpoints,
+		UnservedServices: w.unservedServices,
+		UnreachableNodes: func() []string { return w.network.Unreachable() },
+		Leader:           w.leader,
+		Health:           w.health,
+		Events:           w.events.Latest,
+		Metrics:          w.metrics,
+		Usage:            w.usageForPage,
+		Traffic:          w.trafficForPage,
 	})
 }
 

@@ -61,8 +61,10 @@ func TestPageInChromium(t *testing.T) {
 	b.EmulateScreen(1280, 800, "light")
 	b.Call("Page.navigate", nil, "url", server.URL+"/admin/n1")
 	b.AwaitText("header", "cluster / n1", "Ready", "Live")
-	b.AwaitText("#summary", "3 of 3 up", "4 of 5 ready", "1 pending", "2 of 2 complete", "1 of 1 served", "Controllers n", "Store n")
-	b.AwaitText("#nodes", "n1 this node", "n2", "n3", "store leader", "store voter", "gossip alive", "cpu", "/ 4", "/ 8 GiB")
+	b.AwaitText("#summary", "3 of 3 up", "4 of 5 ready", "1 pending", "2 of 2 complete", "1 of 1 served",
+		"Controllers n", "Store n")
+	b.AwaitText("#nodes", "n1 this node", "n2", "n3", "store leader", "store voter", "gossip alive", "cpu", "/ 4",
+		"/ 8 GiB")
 	b.Await(`document.querySelectorAll(".node .tile.Ready").length === 4`)
 	b.AwaitText("#sets", "shop/web Deployment 3/3 ready ✓ Complete", "shop/db StatefulSet")
 	b.AwaitText("#pods", "ml/train", "Pending", "cpu", "shop/db-0 ● Ready", "127.")
@@ -74,7 +76,10 @@ func TestPageInChromium(t *testing.T) {
 
 	t.Log("trouble comes first with its reason, and what has succeeded is not counted as unready")
 	must(n.Sets.Put(ctx, "z/done", workload.Set{Kind: workload.Job, Pod: workload.Pod{Image: "finish"}}))(t)
-	must(n.Sets.Put(ctx, "z/huge", workload.Set{Kind: workload.Job, Pod: workload.Pod{Requests: map[string]int64{"memory": 1 << 40}}}))(t)
+	must(n.Sets.Put(ctx, "z/huge", workload.Set{
+		Kind: workload.Job,
+		Pod:  workload.Pod{Requests: map[string]int64{"memory": 1 << 40}},
+	}))(t)
 	b.AwaitText("#sets tbody tr", "z/huge Job 0/1 done · 1 pending", "memory", "In trouble")
 	b.AwaitText("#summary", "4 of 6 ready", "1 succeeded")
 	for _, key := range []string{"z/done", "z/huge"} {
@@ -144,7 +149,8 @@ func TestPageInChromium(t *testing.T) {
 	b.ExpectQuietConsole()
 }
 
-// TestPageScreenshots draws a lively cluster into the directory that CLUSTERPARTS_SCREENSHOTS names. docs/page.png is its light.png.
+// TestPageScreenshots draws a lively cluster into the directory that CLUSTERPARTS_SCREENSHOTS names. docs/page.png is
+// its light.png.
 func TestPageScreenshots(t *testing.T) {
 	dir := os.Getenv("CLUSTERPARTS_SCREENSHOTS")
 	if dir == "" {
@@ -160,7 +166,12 @@ func TestPageScreenshots(t *testing.T) {
 	openShop(ctx, t, n)
 	web, db := shopSet("web", 16, 8080), shopSet("db", 3, 5432)
 	db.Kind = workload.StatefulSet
-	for app, set := range map[string]workload.Set{"web": web, "db": db, "api": shopSet("api", 12, 9000), "cache": shopSet("cache", 5, 6379)} {
+	for app, set := range map[string]workload.Set{
+		"web":   web,
+		"db":    db,
+		"api":   shopSet("api", 12, 9000),
+		"cache": shopSet("cache", 5, 6379),
+	} {
 		must(n.Sets.Put(ctx, "shop/"+app, set))(t)
 		must(n.Services.Put(ctx, "shop/"+app, shopService(app, set.Pod.Ports[0].Port)))(t)
 		from := map[string][]string{"api": {"web"}, "db": {"api", "db"}, "cache": {"api", "web"}}[app]

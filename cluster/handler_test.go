@@ -128,15 +128,21 @@ func runShopPod(ctx context.Context, r cluster.Running) error {
 
 func shopSet(app string, replicas int, port uint16) workload.Set {
 	return workload.Set{Replicas: replicas, Pod: workload.Pod{
-		Labels: clusterparts.Labels{"app": app}, Ports: []clusterparts.PodPort{{Name: "main", Port: port}},
-		Requests: map[string]int64{"cpu": 250, "memory": 512 << 20},
-		Command:  []string{app, shopSecret}, Env: map[string]string{"KEY": shopSecret}, Data: json.RawMessage(`"` + shopSecret + `"`),
+		Labels:      clusterparts.Labels{"app": app},
+		Ports:       []clusterparts.PodPort{{Name: "main", Port: port}},
+		Requests:    map[string]int64{"cpu": 250, "memory": 512 << 20},
+		Command:     []string{app, shopSecret},
+		Env:         map[string]string{"KEY": shopSecret},
+		Data:        json.RawMessage(`"` + shopSecret + `"`),
 		Annotations: map[string]string{"key": shopSecret},
 	}}
 }
 
 func shopService(app string, port uint16) clusterparts.Service {
-	return clusterparts.Service{Selector: clusterparts.Labels{"app": app}, Ports: []clusterparts.ServicePort{{Port: port}}}
+	return clusterparts.Service{
+		Selector: clusterparts.Labels{"app": app},
+		Ports:    []clusterparts.ServicePort{{Port: port}},
+	}
 }
 
 // shopPolicy lets only the given apps reach an app, or anybody if there are none.
@@ -145,11 +151,17 @@ func shopPolicy(t *testing.T, app string, port uint16, from ...string) netpolicy
 	for _, client := range from {
 		rule.Peers = append(rule.Peers, netpolicy.Peer{Pods: must(clusterparts.ParseSelector("app=" + client))(t)})
 	}
-	return netpolicy.NetworkPolicy{PodSelector: must(clusterparts.ParseSelector("app=" + app))(t), Ingress: []netpolicy.Rule{rule}}
+	return netpolicy.NetworkPolicy{
+		PodSelector: must(clusterparts.ParseSelector("app=" + app))(t),
+		Ingress:     []netpolicy.Rule{rule},
+	}
 }
 
 func shopConfig() cluster.LocalConfig {
-	return cluster.LocalConfig{InMemory: true, Node: cluster.Config{Run: runShopPod, Resources: scheduler.Resources{"cpu": 4000, "memory": 8 << 30}}}
+	return cluster.LocalConfig{
+		InMemory: true,
+		Node:     cluster.Config{Run: runShopPod, Resources: scheduler.Resources{"cpu": 4000, "memory": 8 << 30}},
+	}
 }
 
 // openShop starts three web servers that may reach a database, and a pod that fits nowhere.
@@ -182,57 +194,84 @@ func TestHandlerServesState(t *testing.T) {
 		var tiles, cpu float64
 		for i, node := range state.Nodes.Items {
 			role := map[bool]string{true: "leader", false: "voter"}[node.Name == n.Store.Stats().Leader]
-			expectServed(t, "node", []any{node.Name, node.State, node.Gossip, node.Store, node.Cordoned, node.Resources.Items[0].Offered},
+			expectServed(t, "node", []any{
+				node.Name, node.State, node.Gossip, node.Store, node.Cordoned, node.Resources.Items[0].Offered,
+			},
 				fmt.Sprintf("[n%d Up alive %s %v 4000]", i+1, role, i == 2))
 			tiles, cpu = tiles+float64(len(node.Pods.Items)), cpu+node.Resources.Items[0].Requested
 		}
 		expectServed(t, "nodes, tiles and requested cpu", []any{state.Nodes.States, tiles, cpu}, "[map[Up:3] 5 1000]")
-		expectServed(t, "sets", state.Sets.Items, "[{shop/db StatefulSet Complete 1 1 1} {shop/web Deployment Complete 3 3 3}]")
+		expectServed(t, "sets", state.Sets.Items,
+			"[{shop/db StatefulSet Complete 1 1 1} {shop/web Deployment Complete 3 3 3}]")
 		expectServed(t, "pods", state.Pods.States, "map[NotReady:1 Pending:1 Ready:4]")
-		if p := state.Pods.Items[0]; p.Key != "ops/crash" || p.Restarts < 2 || !strings.Contains(p.Message, "disk on fire") {
+		p := state.Pods.Items[0]
+		if p.Key != "ops/crash" || p.Restarts < 2 || !strings.Contains(p.Message, "disk on fire") {
 			t.Errorf("the first pod is %+v", p)
 		}
 		if p := state.Pods.Items[1]; p.Key != "ml/train" || !strings.Contains(p.Message, "cpu") {
 			t.Errorf("the second pod is %+v", p)
 		}
 		nobody, web := state.Services.Items[0], state.Services.Items[1]
-		expectServed(t, "services", []any{nobody.Endpoints, web.Endpoints["ready"], web.Ports, web.Addrs, state.Services.States},
-			fmt.Sprintf("[map[ready:0 total:0] 3 [8080/TCP] %v map[Served:1 Unserved:1]]", must(n.Services.Get(s.ctx, "shop/web"))(t).Value.VIPs))
+		expectServed(t, "services", []any{
+			nobody.Endpoints, web.Endpoints["ready"], web.Ports, web.Addrs, state.Services.States,
+		},
+			fmt.Sprintf("[map[ready:0 total:0] 3 [8080/TCP] %v map[Served:1 Unserved:1]]",
+				must(n.Services.Get(s.ctx, "shop/web"))(t).Value.VIPs))
 		expectServed(t, "groups", state.Reach.Groups, "[{[ops/crash]} {[shop/db]} {[shop/web]} {[other addresses]}]")
-		expectServed(t, "cells", state.Reach.Cells, "[[{ []} {none []} {all []} {all []}] [{all []} { []} {all []} {all []}] "+
-			"[{all []} {some [5432/TCP]} {all []} {all []}] [{all []} {none []} {all []} { []}]]")
+		expectServed(t, "cells", state.Reach.Cells,
+			"[[{ []} {none []} {all []} {all []}] [{all []} { []} {all []} {all []}] "+
+				"[{all []} {some [5432/TCP]} {all []} {all []}] [{all []} {none []} {all []} { []}]]")
 		expectServed(t, "enforcement", []any{state.Reach.Policies, state.Reach.Enforced}, "[1 userspace]")
 		events := state.Events.Items
 		if !slices.IsSortedFunc(events, func(a, b cluster.Event) int { return b.Time.Compare(a.Time) }) ||
-			!slices.ContainsFunc(events, func(e cluster.Event) bool { return e.Object == "node n3" && e.Reason == "Cordoned" }) {
+			!slices.ContainsFunc(events, func(e cluster.Event) bool {
+				return e.Object == "node n3" && e.Reason == "Cordoned"
+			}) {
 			t.Errorf("events: %v", events)
 		}
-		if st := state.Store; st.Leader != n.Store.Stats().Leader || st.Revision == 0 || st.Size == 0 || len(st.Peers.Items) != 3 {
+		if st := state.Store; st.Leader != n.Store.Stats().Leader || st.Revision == 0 || st.Size == 0 ||
+			len(st.Peers.Items) != 3 {
 			t.Errorf("store: %+v", st)
 		}
 
 		for filter, want := range map[string]int{
-			"WEB": 3, "set=shop/web": 3, "set=shop/we": 0, "state=ready shop": 4, "state=NotReady": 1, "fire": 1, "127.": 5,
-			"node=": 1, "node=n": 0, "web db": 0, shopSecret: 0,
+			"WEB":              3,
+			"set=shop/web":     3,
+			"set=shop/we":      0,
+			"state=ready shop": 4,
+			"state=NotReady":   1,
+			"fire":             1,
+			"127.":             5,
+			"node=":            1,
+			"node=n":           0,
+			"web db":           0,
+			shopSecret:         0,
 		} {
 			if pods := readState(t, n, filter).Pods; len(pods.Items) != want || pods.Total != 6 || pods.Omitted != 0 {
 				t.Errorf("filter %q: want %d pods: %+v", filter, want, pods)
 			}
 		}
-		for _, path := range []string{"/state.json", "/metrics", "/state.json?view=pod/shop/db-0", "/state.json?view=set/shop/web", "/state.json?view=node/n1"} {
+		for _, path := range []string{
+			"/state.json", "/metrics", "/state.json?view=pod/shop/db-0", "/state.json?view=set/shop/web",
+			"/state.json?view=node/n1",
+		} {
 			if body := askHandler(n.Handler(), "GET", path).Body.String(); strings.Contains(body, shopSecret) {
 				t.Errorf("%s shows the secret: %s", path, body)
 			}
 		}
 		metrics := askHandler(n.Handler(), "GET", "/metrics").Body.String()
-		for _, line := range []string{`cluster_nodes{state="Up"} 3`, "cluster_pods 6", "cluster_store_voters 3", "# TYPE cluster_events_total counter"} {
+		for _, line := range []string{
+			`cluster_nodes{state="Up"} 3`, "cluster_pods 6", "cluster_store_voters 3",
+			"# TYPE cluster_events_total counter",
+		} {
 			if !strings.Contains(metrics, "\n"+line+"\n") {
 				t.Errorf("the metrics lack %q:\n%s", line, metrics)
 			}
 		}
 
 		must(n.Policies.Delete(s.ctx, "shop/db"))(t)
-		expectServed(t, "groups without a policy", readState(t, n, "").Reach.Groups, "[{[ops/crash shop/db shop/web]} {[other addresses]}]")
+		expectServed(t, "groups without a policy",
+			readState(t, n, "").Reach.Groups, "[{[ops/crash shop/db shop/web]} {[other addresses]}]")
 	})
 }
 
@@ -245,24 +284,39 @@ func TestHandlerRoutes(t *testing.T) {
 		mux.Handle("/bare", http.StripPrefix("/bare", h))
 		for _, prefix := range []string{"/", "/a/b/", "/slash/"} {
 			for name, kind := range map[string]string{
-				"": "text/html", "page.js": "text/javascript", "page.css": "text/css", "icon.svg": "image/svg+xml",
-				"state.json": "application/json", "metrics": "text/plain; version=0.0.4", "healthz": "text/plain", "readyz": "text/plain",
+				"":           "text/html",
+				"page.js":    "text/javascript",
+				"page.css":   "text/css",
+				"icon.svg":   "image/svg+xml",
+				"state.json": "application/json",
+				"metrics":    "text/plain; version=0.0.4",
+				"healthz":    "text/plain",
+				"readyz":     "text/plain",
 			} {
 				for _, method := range []string{"GET", "HEAD"} {
 					w := askHandler(mux, method, prefix+name)
-					if w.Code != http.StatusOK || !strings.HasPrefix(w.Header().Get("Content-Type"), kind) || (w.Body.Len() == 0) != (method == "HEAD") ||
-						!strings.HasPrefix(w.Header().Get("Content-Security-Policy"), "default-src 'none'; script-src 'self';") {
+					if w.Code != http.StatusOK || !strings.HasPrefix(w.Header().Get("Content-Type"), kind) ||
+						(w.Body.Len() == 0) != (method == "HEAD") ||
+						!strings.HasPrefix(w.Header().Get("Content-Security-Policy"),
+							"default-src 'none'; script-src 'self';") {
 						s.t.Errorf("%s %s%s: %d %v, %d bytes", method, prefix, name, w.Code, w.Header(), w.Body.Len())
 					}
 				}
 			}
 		}
 		for request, code := range map[string]int{
-			"POST /state.json": 405, "DELETE /": 405, "GET /page/": 404, "GET /index.html": 404, "GET /bare?x=/": 307, "GET /state.json?view=x/y": 400,
-			"GET /state.json?filter=" + strings.Repeat("x", 1025): 400, "GET /state.json?filter=" + strings.Repeat("x+", 9): 400,
+			"POST /state.json":         405,
+			"DELETE /":                 405,
+			"GET /page/":               404,
+			"GET /index.html":          404,
+			"GET /bare?x=/":            307,
+			"GET /state.json?view=x/y": 400,
+			"GET /state.json?filter=" + strings.Repeat("x", 1025): 400,
+			"GET /state.json?filter=" + strings.Repeat("x+", 9):   400,
 		} {
 			method, target, _ := strings.Cut(request, " ")
-			if w := askHandler(mux, method, target); w.Code != code || code == 307 && w.Header().Get("Location") != "./bare/" {
+			w := askHandler(mux, method, target)
+			if w.Code != code || code == 307 && w.Header().Get("Location") != "./bare/" {
 				s.t.Errorf("%s: %d %v, want %d", request, w.Code, w.Header(), code)
 			}
 		}
@@ -281,7 +335,8 @@ func TestHandlerFollowsNodeLife(t *testing.T) {
 		expectHealth(t, n, "/readyz", 503, "leader")
 		began := time.Now()
 		defer time.AfterFunc(time.Minute, s.Heal).Stop() // so that a request that waits for a majority comes back
-		if state := readState(t, n, ""); state.Ready || state.CaughtUp || state.Waiting == "" || state.Sets.Total != 2 || state.Pods.Total != 5 ||
+		state := readState(t, n, "")
+		if state.Ready || state.CaughtUp || state.Waiting == "" || state.Sets.Total != 2 || state.Pods.Total != 5 ||
 			time.Since(began) != 500*time.Millisecond {
 			t.Errorf("without a majority, after %v: %+v", time.Since(began), state)
 		}
@@ -312,7 +367,11 @@ func TestHandlerFollowsNodeLife(t *testing.T) {
 func TestReadyzFailsWhenStopBegins(t *testing.T) {
 	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
 		t, n := s.t, s.Node("n3")
-		slow := workload.Pod{Ports: httpPort, StopDelay: 10 * time.Second, NodeSelector: clusterparts.Labels{clusterparts.LabelHostname: "n3"}}
+		slow := workload.Pod{
+			Ports:        httpPort,
+			StopDelay:    10 * time.Second,
+			NodeSelector: clusterparts.Labels{clusterparts.LabelHostname: "n3"},
+		}
 		must(n.Pods.Put(s.ctx, "default/slow", slow))(t)
 		s.within(failover, "the pod is ready", func() bool { return s.pod(n, "default/slow").Status.Ready })
 		stopped := make(chan error)
@@ -367,7 +426,8 @@ func TestHandlerWithPartsLeftOut(t *testing.T) {
 			}
 			first := state.Nodes.Items[0]
 			expectServed(t, name, fmt.Sprintf("%d nodes, n1 is %s/%s, %d pods, endpoints %v, %d groups, enforced %s",
-				state.Nodes.Total, first.State, first.Gossip, state.Pods.Total, endpoints, len(state.Reach.Groups), state.Reach.Enforced), want)
+				state.Nodes.Total, first.State, first.Gossip, state.Pods.Total, endpoints, len(state.Reach.Groups),
+				state.Reach.Enforced), want)
 			expectHealth(t, n, "/readyz", 200, "ok")
 			expectHealth(t, n, "/metrics", 200, "\ncluster_ready 1\n")
 		}
@@ -384,7 +444,10 @@ func TestHandlerWithPartsLeftOut(t *testing.T) {
 }
 
 func TestHandlerAdmitsThatSharedAddressHasNoPolicy(t *testing.T) {
-	cfg := cluster.LocalConfig{Nodes: 1, Node: cluster.Config{PodNetwork: cluster.PodNetwork{Mode: cluster.SharedAddress}}}
+	cfg := cluster.LocalConfig{
+		Nodes: 1,
+		Node:  cluster.Config{PodNetwork: cluster.PodNetwork{Mode: cluster.SharedAddress}},
+	}
 	simulate(t, cfg, func(s *simulation) {
 		reach := readState(s.t, s.Node("n1"), "").Reach
 		expectServed(s.t, "reach", []string{reach.Enforced, reach.Unavailable}, "[no Every pod may reach every pod.]")
@@ -393,7 +456,11 @@ func TestHandlerAdmitsThatSharedAddressHasNoPolicy(t *testing.T) {
 
 func TestReachNamesGroups(t *testing.T) {
 	cfg := shopConfig()
-	cfg.Nodes, cfg.Node.PodNetwork.Pods = 1, []netip.Prefix{netip.MustParsePrefix("127.64.0.0/12"), netip.MustParsePrefix("fd00::/112")}
+	cfg.Nodes = 1
+	cfg.Node.PodNetwork.Pods = []netip.Prefix{
+		netip.MustParsePrefix("127.64.0.0/12"),
+		netip.MustParsePrefix("fd00::/112"),
+	}
 	simulate(t, cfg, func(s *simulation) {
 		t, n := s.t, s.Node("n1")
 		s.rollOut(n, "shop/db", workload.Set{Kind: workload.StatefulSet, Replicas: 3})
@@ -416,7 +483,10 @@ func TestReachNamesGroups(t *testing.T) {
 		for addr := netip.MustParseAddr("10.0.0.0"); len(many.Peers) <= 1000; addr = addr.Next() {
 			many.Peers = append(many.Peers, netpolicy.Peer{Block: &netpolicy.Block{CIDR: netip.PrefixFrom(addr, 32)}})
 		}
-		must(n.Policies.Put(s.ctx, "shop/many", netpolicy.NetworkPolicy{PodSelector: &clusterparts.Selector{}, Ingress: []netpolicy.Rule{many}}))(t)
+		must(n.Policies.Put(s.ctx, "shop/many", netpolicy.NetworkPolicy{
+			PodSelector: &clusterparts.Selector{},
+			Ingress:     []netpolicy.Rule{many},
+		}))(t)
 		if reach := readState(t, n, "").Reach; !strings.Contains(reach.Unavailable, "too many") || reach.Policies != 2 {
 			t.Errorf("with 1,001 networks: %+v", reach)
 		}
@@ -451,11 +521,22 @@ func putPlacedPods(ctx context.Context, t *testing.T, n *cluster.Node, count int
 		for i := from; i < min(from+500, count); i++ {
 			addr = addr.Next()
 			p := workload.Pod{
-				Namespace: "big", Name: fmt.Sprintf("pod-%06d", i), Labels: clusterparts.Labels{"app": fmt.Sprint("a", i%30)},
-				Status: workload.PodStatus{Node: "n2", Phase: workload.Running, Ready: true, Addrs: []netip.Addr{addr}},
+				Namespace: "big",
+				Name:      fmt.Sprintf("pod-%06d", i),
+				Labels:    clusterparts.Labels{"app": fmt.Sprint("a", i%30)},
+				Status: workload.PodStatus{
+					Node:  "n2",
+					Phase: workload.Running,
+					Ready: true,
+					Addrs: []netip.Addr{addr},
+				},
 			}
 			if i == count-1 {
-				p.Status = workload.PodStatus{Node: "n2", Phase: workload.Failed, Exit: &workload.Exit{Message: strings.Repeat("é", 5000)}}
+				p.Status = workload.PodStatus{
+					Node:  "n2",
+					Phase: workload.Failed,
+					Exit:  &workload.Exit{Message: strings.Repeat("é", 5000)},
+				}
 			}
 			rows[n.Pods.Prefix()+p.Key()] = must(json.Marshal(p))(t)
 		}
@@ -499,7 +580,10 @@ func TestStateOfLargeClusterIsBounded(t *testing.T) {
 		}
 		host := state.Nodes.Items[len(state.Nodes.Items)-1]
 		expectServed(t, "omitted pods, tiles, nodes, sets, services and groups",
-			[]int{state.Pods.Omitted, host.Pods.Omitted, state.Nodes.Omitted, state.Sets.Omitted, state.Services.Omitted, state.Reach.Omitted},
+			[]int{
+				state.Pods.Omitted, host.Pods.Omitted, state.Nodes.Omitted, state.Sets.Omitted, state.Services.Omitted,
+				state.Reach.Omitted,
+			},
 			fmt.Sprint([]int{count + 1 - 200, count - 20, 12, 30, 30, 7}))
 		expectServed(t, "states", state.Pods.States, fmt.Sprintf("map[Failed:1 Pending:1 Ready:%d]", count-1))
 		for what, kept := range map[string]bool{

@@ -32,18 +32,23 @@ func expectMetrics(t *testing.T, n *cluster.Node, lines ...string) {
 func TestNodeWithAStoppedPartIsNotReady(t *testing.T) {
 	onOneNode(t, cluster.Config{}, func(_ *simulation, n *cluster.Node) {
 		check(t, n.DNS.Close())
-		if status, why := askNode(n, "/readyz"); status != http.StatusServiceUnavailable || !strings.Contains(why, "DNS") {
+		status, why := askNode(n, "/readyz")
+		if status != http.StatusServiceUnavailable || !strings.Contains(why, "DNS") {
 			t.Error(status, why)
 		}
 	})
 }
 
 func TestNodeHasTheLabelsOfItsPlatform(t *testing.T) {
-	onOneNode(t, cluster.Config{Labels: clusterparts.Labels{"beta.kubernetes.io/arch": "own"}}, func(s *simulation, n *cluster.Node) {
-		s.rollOut(n, "default/a", workload.Set{Replicas: 1, Pod: workload.Pod{NodeSelector: clusterparts.Labels{
-			"kubernetes.io/os": runtime.GOOS, "beta.kubernetes.io/os": runtime.GOOS, "kubernetes.io/arch": runtime.GOARCH, "beta.kubernetes.io/arch": "own",
-		}}})
-	})
+	onOneNode(t, cluster.Config{Labels: clusterparts.Labels{"beta.kubernetes.io/arch": "own"}},
+		func(s *simulation, n *cluster.Node) {
+			s.rollOut(n, "default/a", workload.Set{Replicas: 1, Pod: workload.Pod{NodeSelector: clusterparts.Labels{
+				"kubernetes.io/os":        runtime.GOOS,
+				"beta.kubernetes.io/os":   runtime.GOOS,
+				"kubernetes.io/arch":      runtime.GOARCH,
+				"beta.kubernetes.io/arch": "own",
+			}}})
+		})
 }
 
 func TestPendingPodSaysWhatItWaitsFor(t *testing.T) {
@@ -63,13 +68,17 @@ func TestPendingPodSaysWhatItWaitsFor(t *testing.T) {
 }
 
 func TestInvalidNameIsQuoted(t *testing.T) {
-	if _, err := cluster.Open(cluster.Config{Name: "My-Laptop", Dir: t.TempDir()}); err == nil || !strings.Contains(err.Error(), `"My-Laptop"`) {
+	_, err := cluster.Open(cluster.Config{Name: "My-Laptop", Dir: t.TempDir()})
+	if err == nil || !strings.Contains(err.Error(), `"My-Laptop"`) {
 		t.Error(err)
 	}
 }
 
 func TestHeartbeatOfTheStoreFollowsFailover(t *testing.T) {
-	for failover, want := range map[time.Duration]time.Duration{2 * time.Minute: 6 * time.Second, time.Hour: time.Minute} {
+	for failover, want := range map[time.Duration]time.Duration{
+		2 * time.Minute: 6 * time.Second,
+		time.Hour:       time.Minute,
+	} {
 		tune := func(p *cluster.Parts) {
 			if p.Store.HeartbeatTimeout != want {
 				t.Errorf("Failover %v gives %v", failover, p.Store.HeartbeatTimeout)

@@ -27,7 +27,8 @@ func (s *simulation) expectCancelled(n *cluster.Node, key string) workload.Statu
 	ctx, cancel := context.WithTimeout(s.ctx, time.Minute)
 	defer cancel()
 	status, err := n.Sets.Wait(ctx, key)
-	if _, ok := errors.AsType[*workload.StateError](err); !ok || status.State != workload.JobFailed || !status.Cancelled || status.Message != "it was cancelled" {
+	_, ok := errors.AsType[*workload.StateError](err)
+	if !ok || status.State != workload.JobFailed || !status.Cancelled || status.Message != "it was cancelled" {
 		s.t.Fatalf("%v, %+v", err, status)
 	}
 	return status
@@ -45,7 +46,8 @@ func TestCancelledJobKeepsItsStateAndLogs(t *testing.T) {
 		}
 		for _, p := range must(n.Sets.Pods(s.ctx, "ci/build"))(t) {
 			stopped := p.Status.Phase == workload.Failed && strings.Contains(p.Status.Exit.Message, "cancelled")
-			if log := s.readLog(n, p.Key(), cluster.LogOptions{}); log != "compiling\n" || stopped != (p.Origin.Index > 0) {
+			log := s.readLog(n, p.Key(), cluster.LogOptions{})
+			if log != "compiling\n" || stopped != (p.Origin.Index > 0) {
 				t.Errorf("%q, %+v", log, p.Status)
 			}
 		}
@@ -82,7 +84,11 @@ func TestCancelAtEachAgeOfAJob(t *testing.T) {
 		if must(n.Sets.Wait(s.ctx, "ci/done"))(t).Cancelled {
 			t.Error("a job that had ended was cancelled")
 		}
-		s.rollOut(n, "ci/nightly", workload.Set{Kind: workload.CronJob, Schedule: "@yearly", Concurrency: workload.Forbid})
+		s.rollOut(n, "ci/nightly", workload.Set{
+			Kind:        workload.CronJob,
+			Schedule:    "@yearly",
+			Concurrency: workload.Forbid,
+		})
 		if err := n.Sets.Cancel(s.ctx, "ci/nightly"); !isFieldErrorFor(err, "kind") {
 			t.Error(err)
 		}

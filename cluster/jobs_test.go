@@ -39,7 +39,8 @@ func TestFailedJobKeepsItsPodAndLog(t *testing.T) {
 				c.set.Kind = workload.Job
 				must(n.Sets.Put(s.ctx, "default/job", c.set))(t)
 				status, _ := n.Sets.Wait(s.ctx, "default/job")
-				if status.State != workload.JobFailed || !strings.Contains(status.Message, c.message) || name != "deadline" && !strings.Contains(status.Message, c.exit) {
+				if status.State != workload.JobFailed || !strings.Contains(status.Message, c.message) ||
+					name != "deadline" && !strings.Contains(status.Message, c.exit) {
 					t.Errorf("%+v", status)
 				}
 				time.Sleep(10 * time.Second)
@@ -48,7 +49,8 @@ func TestFailedJobKeepsItsPodAndLog(t *testing.T) {
 					waits += " " + (<-starts).Sub(first).Round(time.Second).String()
 				}
 				pods := must(n.Sets.Pods(s.ctx, "default/job"))(t)
-				if waits != c.starts || len(pods) != 1 || pods[0].Status.Phase != workload.Failed || pods[0].Status.Stop != "" || pods[0].Status.Exit.Message != c.exit {
+				if waits != c.starts || len(pods) != 1 || pods[0].Status.Phase != workload.Failed ||
+					pods[0].Status.Stop != "" || pods[0].Status.Exit.Message != c.exit {
 					t.Fatalf("runs at %s; %+v", waits, pods)
 				}
 				log := must(n.Logs(s.ctx, pods[0].Key(), cluster.LogOptions{}))(t)

@@ -20,7 +20,8 @@ func (w *wiring) keepRunning(name string, loop func(context.Context) error) {
 
 func (w *wiring) repeatLoop(ctx context.Context, name string, loop func(context.Context) error) {
 	retry.Forever(ctx, w.timings.Lease, loop, func(err error) {
-		quiet := errors.Is(err, errQuietRetry) || errors.Is(err, clusterparts.ErrClosed) || errors.Is(err, netpolicy.ErrUnknownNode)
+		quiet := errors.Is(err, errQuietRetry) || errors.Is(err, clusterparts.ErrClosed) ||
+			errors.Is(err, netpolicy.ErrUnknownNode)
 		if !quiet && (w.Store == nil || w.Store.Err() == nil) {
 			w.log.Warn("loop failed and is started again", "loop", name, "error", err)
 		}
@@ -114,7 +115,8 @@ func (w *wiring) close() error {
 	if w.agent != nil { // first, since the last thing that a pod does may need the parts
 		w.agent.Close()
 	}
-	if w.worker != nil && errors.Is(w.cause(), raftstore.ErrRemoved) { // its pods run elsewhere, and no later Open would hear of that
+	if w.worker != nil && errors.Is(w.cause(), raftstore.ErrRemoved) {
+		// Its pods run elsewhere, and no later Open would hear of that.
 		w.closeErr = w.clearPods()
 	}
 	for _, closePart := range slices.Backward(w.closers) {

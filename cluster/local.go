@@ -24,24 +24,28 @@ import (
 
 // LocalConfig configures [Local]. The zero value is three nodes that take no pods.
 type LocalConfig struct {
-	// Nodes is how many servers there are, 1 to 1,000. They are named n1, n2 and so on; the first three vote. Default 3.
+	// Nodes is how many servers there are, 1 to 1,000. They are named n1, n2 and so on; the first three vote. Default
+	// 3.
 	Nodes int
-	// Workers is how many there are besides, up to 10,000. They are named w1, w2 and so on, and imply the Token NewCluster. Default: none.
+	// Workers is how many there are besides, up to 10,000. They are named w1, w2 and so on, and imply the Token
+	// NewCluster. Default: none.
 	Workers int
-	// Node is the Config of every node. Local sets Name, Dir, Listen, Join, BootstrapExpect, Learner and Network in it. Failover
-	// defaults to 5 s here. With the Token NewCluster, all nodes start with one authority.
+	// Node is the Config of every node. Local sets Name, Dir, Listen, Join, BootstrapExpect, Learner and Network in it.
+	// Failover defaults to 5 s here. With the Token NewCluster, all nodes start with one authority.
 	Node Config
 	// Configure may change one node's Config, each time before it is opened.
 	Configure func(*Config)
 	// Dir has a directory for each node. Default: a temporary one, which Close removes.
 	Dir string
-	// InMemory also keeps the stores' disks and the pods' sockets in memory, so that the cluster can run in a testing/synctest
-	// bubble, in virtual time. Pods then have to use Running.Listen or Running.Network, and services are reached through those and
-	// Node.Dialer: there is no Proxy. Default: pods have real addresses of the loopback network, and may be processes.
+	// InMemory also keeps the stores' disks and the pods' sockets in memory, so that the cluster can run in a
+	// testing/synctest bubble, in virtual time. Pods then have to use Running.Listen or Running.Network, and services
+	// are reached through those and Node.Dialer: there is no Proxy. Default: pods have real addresses of the loopback
+	// network, and may be processes.
 	InMemory bool
 }
 
-// LocalCluster is several nodes in one process. They talk over a network in memory, which can be cut. It is safe for concurrent use.
+// LocalCluster is several nodes in one process. They talk over a network in memory, which can be cut. It is safe for
+// concurrent use.
 type LocalCluster struct {
 	cfg         LocalConfig
 	names       []string
@@ -57,8 +61,9 @@ type LocalCluster struct {
 
 const localPort = 7000
 
-// Local opens a cluster in this process, for tests and demonstrations. It returns when all nodes are ready and the servers know their
-// [Node.Leader]; ctx limits only that wait. Errors: those of [Open] and [Node.WaitReady]. On error nothing stays open.
+// Local opens a cluster in this process, for tests and demonstrations. It returns when all nodes are ready and the
+// servers know their [Node.Leader]; ctx limits only that wait. Errors: those of [Open] and [Node.WaitReady]. On error
+// nothing stays open.
 func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 	errs := validation.FieldErrors{Object: "cluster.LocalConfig"}
 	cfg.Nodes = cmp.Or(cfg.Nodes, 3)
@@ -71,7 +76,8 @@ func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 		cfg.Node.Token = cmp.Or(cfg.Node.Token, NewCluster)
 	}
 	if cfg.Node.PodNetwork.Mode == SharedAddress && !cfg.InMemory {
-		errs.Add("Node.PodNetwork.Mode", "can be SharedAddress only with InMemory, since the nodes have no real addresses")
+		errs.Add("Node.PodNetwork.Mode",
+			"can be SharedAddress only with InMemory, since the nodes have no real addresses")
 	}
 	if err := errs.Err(); err != nil {
 		return nil, err
@@ -150,14 +156,18 @@ func (c *LocalCluster) startAndAwait(ctx context.Context, names []string) error 
 	return nil
 }
 
-// Start opens a node that has been closed, from its directory, and returns it without waiting for it to be ready. Errors: a
-// *clusterparts.FieldError if there is no such node or it is running, and those of [Open].
+// Start opens a node that has been closed, from its directory, and returns it without waiting for it to be ready.
+// Errors: a *clusterparts.FieldError if there is no such node or it is running, and those of [Open].
 func (c *LocalCluster) Start(name string) (*Node, error) {
 	c.mu.Lock() // held across Open, so that a node is not opened twice
 	defer c.mu.Unlock()
 	i := slices.Index(c.names, name)
 	if n := c.nodes[name]; i < 0 || n != nil && !chans.IsClosed(n.done) {
-		return nil, &clusterparts.FieldError{Object: "cluster.LocalCluster", Path: "name", Reason: fmt.Sprintf("is %q; must be a node that is closed", name)}
+		return nil, &clusterparts.FieldError{
+			Object: "cluster.LocalCluster",
+			Path:   "name",
+			Reason: fmt.Sprintf("is %q; must be a node that is closed", name),
+		}
 	}
 	n, err := Open(c.configureNode(name, i))
 	if err == nil {
@@ -232,9 +242,9 @@ func (c *LocalCluster) Node(name string) *Node {
 	return c.nodes[name]
 }
 
-// Partition cuts the named nodes off from all others, until the next Partition or Heal. They still reach each other. Unless the
-// cluster is InMemory, their pods stay reachable, and a virtual IP may stay with a node that is cut off and has old endpoints.
-// Unknown names are ignored.
+// Partition cuts the named nodes off from all others, until the next Partition or Heal. They still reach each other.
+// Unless the cluster is InMemory, their pods stay reachable, and a virtual IP may stay with a node that is cut off and
+// has old endpoints. Unknown names are ignored.
 func (c *LocalCluster) Partition(names ...string) { c.network.Partition(names) }
 
 // Heal ends the partition.
@@ -247,8 +257,8 @@ func (c *LocalCluster) SetLatency(name string, d time.Duration) {
 	}
 }
 
-// Close closes all nodes, kills the pods that would outlive them, and then undoes the addons' steps. If one of those fails, no
-// directory is removed over it. Close may be called any number of times.
+// Close closes all nodes, kills the pods that would outlive them, and then undoes the addons' steps. If one of those
+// fails, no directory is removed over it. Close may be called any number of times.
 func (c *LocalCluster) Close() error {
 	errs, uncleared := make([]error, len(c.names)), make([]error, len(c.names))
 	var wg sync.WaitGroup

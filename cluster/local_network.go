@@ -16,8 +16,8 @@ type memoryPorts struct {
 	real map[string]string
 }
 
-// memoryPodNetwork is one node's PodNetwork.Network in a cluster that is InMemory. A pod is reachable while its node is. UDP is not
-// mapped.
+// memoryPodNetwork is one node's PodNetwork.Network in a cluster that is InMemory. A pod is reachable while its node
+// is. UDP is not mapped.
 type memoryPodNetwork struct {
 	*memnet.Host
 	ports *memoryPorts
@@ -57,7 +57,12 @@ func (n memoryPodNetwork) DialContext(ctx context.Context, network, address stri
 	real := n.ports.real[address]
 	n.ports.mu.Unlock()
 	if real == "" {
-		return nil, &net.OpError{Op: "dial", Net: network, Addr: net.TCPAddrFromAddrPort(netip.MustParseAddrPort(address)), Err: syscall.ECONNREFUSED}
+		return nil, &net.OpError{
+			Op:   "dial",
+			Net:  network,
+			Addr: net.TCPAddrFromAddrPort(netip.MustParseAddrPort(address)),
+			Err:  syscall.ECONNREFUSED,
+		}
 	}
 	return n.Host.DialContext(ctx, network, real)
 }

@@ -15,31 +15,39 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// ErrPodMoved ends a log that is followed when its pod leaves the node to go on elsewhere, as after a drain or a preemption. Another
-// call of [Node.Logs] follows it there.
+// ErrPodMoved ends a log that is followed when its pod leaves the node to go on elsewhere, as after a drain or a
+// preemption. Another call of [Node.Logs] follows it there.
 var ErrPodMoved = state.ErrPodMoved
 
 // LogOptions choose the part of a log that [Node.Logs] reads.
 type LogOptions = state.LogOptions
 
-// Logs reads the log of the pod with that key, on whichever node it is: what was written to Running.Log and, with [Processes], to
-// standard output and standard error. A log covers all runs of the pod on its present node, and goes when the pod does. The log of a
-// pod without a node is empty; with Follow, Logs waits until it has one.
+// Logs reads the log of the pod with that key, on whichever node it is: what was written to Running.Log and, with
+// [Processes], to standard output and standard error. A log covers all runs of the pod on its present node, and goes
+// when the pod does. The log of a pod without a node is empty; with Follow, Logs waits until it has one.
 //
-// Parts.LogFileSize and Parts.LogFiles bound what is kept. A reader that falls further behind goes on with the oldest whole line.
+// Parts.LogFileSize and Parts.LogFiles bound what is kept. A reader that falls further behind goes on with the oldest
+// whole line.
 //
-// The reader returns io.EOF only after the last byte, and with Follow ErrPodMoved in its place if the pod goes on elsewhere. If
-// the stream breaks, or the pod's node is silent for Failover, its error matches io.ErrUnexpectedEOF. The end of ctx ends the stream
-// too, with ctx's cause. Close the reader; that may be done during a Read.
+// The reader returns io.EOF only after the last byte, and with Follow ErrPodMoved in its place if the pod goes on
+// elsewhere. If the stream breaks, or the pod's node is silent for Failover, its error matches io.ErrUnexpectedEOF. The
+// end of ctx ends the stream too, with ctx's cause. Close the reader; that may be done during a Read.
 //
-// Errors: *clusterparts.FieldError for an invalid key or option; raftstore.ErrNotFound if there is no such pod; ErrNoStore; those of
-// the store, and of connecting to the pod's node.
+// Errors: *clusterparts.FieldError for an invalid key or option; raftstore.ErrNotFound if there is no such pod;
+// ErrNoStore; those of the store, and of connecting to the pod's node.
 func (n *Node) Logs(ctx context.Context, podKey string, opts LogOptions) (io.ReadCloser, error) {
 	return n.wiring.logs(ctx, podKey, opts)
 }
 
 func (w *wiring) logs(ctx context.Context, podKey string, opts LogOptions) (_ io.ReadCloser, err error) {
-	request := podlog.Query{Pod: podKey, Tail: opts.Tail, Follow: opts.Follow, Container: opts.Container, Previous: opts.Previous, Timestamps: opts.Timestamps}
+	request := podlog.Query{
+		Pod:        podKey,
+		Tail:       opts.Tail,
+		Follow:     opts.Follow,
+		Container:  opts.Container,
+		Previous:   opts.Previous,
+		Timestamps: opts.Timestamps,
+	}
 	if err := request.Validate(); err != nil {
 		return nil, err
 	}
@@ -104,7 +112,9 @@ func (w *wiring) explainEndOfLog(ctx context.Context, followed *workload.Pod) er
 	return io.EOF
 }
 
-func (w *wiring) findPodForLog(ctx context.Context, key string, awaitPlacement bool) (*workload.Pod, raftstore.Revision, error) {
+func (w *wiring) findPodForLog(
+	ctx context.Context, key string, awaitPlacement bool,
+) (*workload.Pod, raftstore.Revision, error) {
 	v, err := w.awaitCaches(ctx)
 	if err != nil {
 		return nil, 0, err

@@ -19,7 +19,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// expectSequence fails the test unless the text is whole lines with consecutive numbers, and returns the first and the last.
+// expectSequence fails the test unless the text is whole lines with consecutive numbers, and returns the first and the
+// last.
 func expectSequence(t *testing.T, text string) (first, last int) {
 	t.Helper()
 	for line := range strings.Lines(text) {
@@ -64,7 +65,8 @@ func TestLogsAcrossRotationAndRestarts(t *testing.T) {
 	dir, tune := t.TempDir(), func(p *cluster.Parts) { p.LogFileSize, p.LogFiles = 4<<10, 3 }
 	simulate(t, cluster.LocalConfig{Dir: dir, Node: cluster.Config{Run: count, Tune: tune}}, func(s *simulation) {
 		must(s.Node("n2").Pods.Put(s.ctx, "default/counter", pinnedToN1(workload.Pod{Restart: workload.OnFailure})))(t)
-		if first, last := expectSequence(t, s.readLog(s.Node("n2"), "default/counter", cluster.LogOptions{Follow: true})); first != 1 || last != runs*lines {
+		first, last := expectSequence(t, s.readLog(s.Node("n2"), "default/counter", cluster.LogOptions{Follow: true}))
+		if first != 1 || last != runs*lines {
 			t.Errorf("the follower got the lines %d to %d", first, last)
 		}
 		files := must(filepath.Glob(filepath.Join(dir, "n1", "pods", "default_counter", "log*")))(t)
@@ -72,12 +74,15 @@ func TestLogsAcrossRotationAndRestarts(t *testing.T) {
 		check(t, must(s.Start("n1"))(t).WaitReady(s.ctx))
 		for _, n := range s.Nodes() {
 			kept := s.readLog(n, "default/counter", cluster.LogOptions{})
-			if _, last := expectSequence(t, kept); last != runs*lines || len(kept)%width != 0 || len(kept) < 8<<10-width || len(kept) > 13<<10 || len(files) != 3 {
+			_, last := expectSequence(t, kept)
+			if last != runs*lines || len(kept)%width != 0 || len(kept) < 8<<10-width || len(kept) > 13<<10 ||
+				len(files) != 3 {
 				t.Errorf("%s reads %d bytes up to line %d from %v", n.Name(), len(kept), last, files)
 			}
 			for _, tail := range []int{1, 2, 150, len(kept) / width, 5000} {
 				want := kept[max(len(kept)-tail*width, 0):]
-				if got := s.readLog(n, "default/counter", cluster.LogOptions{Tail: tail, Follow: tail == 2}); got != want {
+				got := s.readLog(n, "default/counter", cluster.LogOptions{Tail: tail, Follow: tail == 2})
+				if got != want {
 					t.Errorf("a tail of %d has %d bytes, want %d", tail, len(got), len(want))
 				}
 			}
@@ -126,7 +131,8 @@ func TestFollowerTellsABreakFromTheEnd(t *testing.T) {
 				began, quiet := time.Now(), 7*time.Second // longer than Failover: a quiet pod is no break
 				time.AfterFunc(quiet, func() { c.happen(follower{s, log, cancel}) })
 				rest, err := io.ReadAll(lines)
-				if took := time.Since(began); !errors.Is(err, c.want) || errors.Is(err, io.EOF) || took < quiet || took > quiet+6*time.Second {
+				took := time.Since(began)
+				if !errors.Is(err, c.want) || errors.Is(err, io.EOF) || took < quiet || took > quiet+6*time.Second {
 					s.t.Errorf("after %v it ends with %v, want %v", took, err, c.want)
 				}
 				if c.want == nil && string(rest) != "goodbye" {
@@ -140,7 +146,9 @@ func TestFollowerTellsABreakFromTheEnd(t *testing.T) {
 func TestLogsOfPodsThatAreNotThere(t *testing.T) {
 	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Run: greetInLog}}, func(s *simulation) {
 		n := s.Node("n1")
-		for _, key := range []string{"", "web", "default/", "../web", "default/..", "default/../../store", "default/a/b", `default/a\b`} {
+		for _, key := range []string{
+			"", "web", "default/", "../web", "default/..", "default/../../store", "default/a/b", `default/a\b`,
+		} {
 			if _, err := n.Logs(s.ctx, key, cluster.LogOptions{}); !isFieldErrorFor(err, "podKey") {
 				t.Errorf("%q: %v", key, err)
 			}
@@ -148,7 +156,8 @@ func TestLogsOfPodsThatAreNotThere(t *testing.T) {
 		if _, err := n.Logs(s.ctx, "default/web", cluster.LogOptions{Tail: -1}); !isFieldErrorFor(err, "Tail") {
 			t.Errorf("a negative Tail: %v", err)
 		}
-		if _, err := n.Logs(s.ctx, "default/web", cluster.LogOptions{Follow: true}); !errors.Is(err, raftstore.ErrNotFound) {
+		_, err := n.Logs(s.ctx, "default/web", cluster.LogOptions{Follow: true})
+		if !errors.Is(err, raftstore.ErrNotFound) {
 			t.Errorf("an unknown pod: %v", err)
 		}
 		for _, version := range []string{"v1", "v2"} { // the second has the directory of the first
@@ -160,7 +169,8 @@ func TestLogsOfPodsThatAreNotThere(t *testing.T) {
 			}
 			time.AfterFunc(time.Second, func() { n.Uncordon(s.ctx, "n1") })
 			time.AfterFunc(2*time.Second, func() { n.Pods.Delete(s.ctx, "default/web") })
-			if log := s.readLog(n, "default/web", cluster.LogOptions{Follow: true}); log != "hello "+version+"\ngoodbye" {
+			log := s.readLog(n, "default/web", cluster.LogOptions{Follow: true})
+			if log != "hello "+version+"\ngoodbye" {
 				t.Errorf("the log of %s is %q", version, log)
 			}
 		}
@@ -177,7 +187,8 @@ func TestLogSettingsAreValidated(t *testing.T) {
 		"LogFileSize": func(p *cluster.Parts) { p.LogFileSize = 0 },
 		"LogFiles":    func(p *cluster.Parts) { p.LogFiles = 1 },
 	} {
-		if _, err := cluster.Open(cluster.Config{Name: "n1", Dir: t.TempDir(), Tune: tune}); !isFieldErrorFor(err, path) {
+		_, err := cluster.Open(cluster.Config{Name: "n1", Dir: t.TempDir(), Tune: tune})
+		if !isFieldErrorFor(err, path) {
 			t.Errorf("%s: %v", path, err)
 		}
 	}

@@ -100,7 +100,9 @@ func TestAllNodesRestartUnderTheirPods(t *testing.T) {
 		}
 		s.expectNoRestarts(s.Node("n1"))
 		must(s.Node("n1").Pods.Put(s.ctx, "default/extra", workload.Pod{}))(t)
-		s.within(time.Second, "there is no room", func() bool { return strings.Contains(s.pod(s.Node("n1"), "default/extra").Status.Message, "pods") })
+		s.within(time.Second, "there is no room", func() bool {
+			return strings.Contains(s.pod(s.Node("n1"), "default/extra").Status.Message, "pods")
+		})
 	})
 	if alive, _ := runtime.counts(); alive > 0 {
 		t.Errorf("Close has left %d pods", alive)
@@ -183,7 +185,9 @@ func TestDrainObeysBudgets(t *testing.T) {
 		must(n.Budgets.Put(s.ctx, "default/web", budget))(t)
 		short, cancel := context.WithTimeout(s.ctx, time.Minute)
 		defer cancel()
-		if err := n.Drain(short, "n3"); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "default/web") || s.runsByNode()["n3"] != 4 {
+		err := n.Drain(short, "n3")
+		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "default/web") ||
+			s.runsByNode()["n3"] != 4 {
 			t.Fatalf("%v, %v", err, s.runsByNode())
 		}
 
@@ -243,7 +247,9 @@ func TestGossipAttributesReachTheScheduler(t *testing.T) {
 		} {
 			check(t, s.Node(name).Members.Set(change))
 		}
-		must(n.Nodes.Put(s.ctx, "n5", cluster.NodeInfo{Taints: []scheduler.Taint{{Key: "reserved", Effect: scheduler.NoSchedule}}}))(t)
+		must(n.Nodes.Put(s.ctx, "n5", cluster.NodeInfo{
+			Taints: []scheduler.Taint{{Key: "reserved", Effect: scheduler.NoSchedule}},
+		}))(t)
 		check(t, s.Node("n5").Close())
 		s.restart("n5") // an operator's taint is not the node's to remove
 		time.Sleep(time.Second)
@@ -268,7 +274,8 @@ func TestLeaveAndForget(t *testing.T) {
 		check(t, n.Forget(s.ctx, "n5"))
 		s.within(time.Minute, "nothing of the two is left", func() bool {
 			addresses := must(n.Store.Count(s.ctx, raftstore.Range{Prefix: workload.Prefix + "addresses/"}))(t)
-			return s.countPods(n) == 8 && len(s.runs()) == 8 && len(n.Store.Peers()) == 3 && addresses == 3 && n.Stats().Nodes[cluster.Up] == 3
+			return s.countPods(n) == 8 && len(s.runs()) == 8 && len(n.Store.Peers()) == 3 && addresses == 3 &&
+				n.Stats().Nodes[cluster.Up] == 3
 		})
 		// Voters leave one after the other, whether or not they lead, and the last one still has a majority.
 		check(t, s.Node(s.makeOneNodeLeadAll()).Leave(s.ctx))
@@ -304,12 +311,16 @@ func TestNameIsNotTakenOverWhileItsPodsMayRun(t *testing.T) {
 func TestDrainMovesAPodThatToleratesAllOnce(t *testing.T) {
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: stopAfter(time.Second)}}, func(s *simulation) {
 		n := s.Node("n1")
-		s.rollOut(n, "default/a", workload.Set{Replicas: 3, Pod: workload.Pod{Tolerations: []scheduler.Toleration{{Operator: scheduler.OpExists}}}})
+		s.rollOut(n, "default/a", workload.Set{
+			Replicas: 3,
+			Pod:      workload.Pod{Tolerations: []scheduler.Toleration{{Operator: scheduler.OpExists}}},
+		})
 		ctx, cancel := context.WithTimeout(s.ctx, failover)
 		defer cancel()
 		check(t, n.Drain(ctx, "n2"))
 		time.Sleep(failover)
-		if len(s.runs()) != 3 || s.runsByNode()["n2"] > 0 || slices.Max(slices.Collect(maps.Values(s.startsByPod()))) > 2 {
+		if len(s.runs()) != 3 || s.runsByNode()["n2"] > 0 ||
+			slices.Max(slices.Collect(maps.Values(s.startsByPod()))) > 2 {
 			t.Error(s.runsByNode(), s.startsByPod())
 		}
 		s.rollOut(n, "default/daemon", workload.Set{Kind: workload.DaemonSet})
@@ -360,13 +371,18 @@ func TestNodeWhoseRowWasDeletedStops(t *testing.T) {
 }
 
 func TestShutdownGivesAGracePeriodLongerThanItsLease(t *testing.T) {
-	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: stopAfter(90 * time.Second), Failover: 20 * time.Second}}, func(s *simulation) {
-		s.rollOut(s.Node("n1"), "default/a", workload.Set{Replicas: 1, Pod: workload.Pod{AtMostOne: true, Grace: 5 * time.Minute}})
-		began := time.Now()
-		if err := s.Node(s.runs()[0].Status.Node).Shutdown(s.ctx); err != nil || time.Since(began) < 90*time.Second {
-			t.Errorf("after %v: %v", time.Since(began), err)
-		}
-	})
+	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: stopAfter(90 * time.Second), Failover: 20 * time.Second}},
+		func(s *simulation) {
+			s.rollOut(s.Node("n1"), "default/a", workload.Set{
+				Replicas: 1,
+				Pod:      workload.Pod{AtMostOne: true, Grace: 5 * time.Minute},
+			})
+			began := time.Now()
+			err := s.Node(s.runs()[0].Status.Node).Shutdown(s.ctx)
+			if err != nil || time.Since(began) < 90*time.Second {
+				t.Errorf("after %v: %v", time.Since(began), err)
+			}
+		})
 }
 
 func TestForgetOfANodeThatComesBackChangesNothing(t *testing.T) {
@@ -387,7 +403,8 @@ func TestNoPodGoesToANodeAfterCordonHasReturned(t *testing.T) {
 		n := s.Node("n1")
 		for i := range 50 {
 			must(n.Store.Update(s.ctx, func(tx *raftstore.Tx) error { // the closest that the two can be
-				return errors.Join(n.Nodes.PutTx(tx, "n1", cluster.NodeInfo{Cordoned: true}), n.Pods.PutTx(tx, "default/p", workload.Pod{}))
+				return errors.Join(n.Nodes.PutTx(tx, "n1", cluster.NodeInfo{Cordoned: true}),
+					n.Pods.PutTx(tx, "default/p", workload.Pod{}))
 			}))(t)
 			time.Sleep(10 * time.Millisecond)
 			if s.pod(n, "default/p").Status.Node != "" {

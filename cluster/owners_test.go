@@ -24,7 +24,11 @@ var exposedApps = workload.Owner[exposedApp]{
 	Set:    func(exposedApp) (workload.Set, error) { return webSet(1, "1"), nil },
 	Services: func(a exposedApp) (all []clusterparts.Service) {
 		for _, name := range a.Services {
-			all = append(all, clusterparts.Service{Name: name, Type: clusterparts.TypeLoadBalancer, Ports: webService().Ports})
+			all = append(all, clusterparts.Service{
+				Name:  name,
+				Type:  clusterparts.TypeLoadBalancer,
+				Ports: webService().Ports,
+			})
 		}
 		return all
 	},
@@ -44,7 +48,8 @@ func (s *simulation) listExposed(n *cluster.Node) (keys string, addresses int) {
 			keys += " " + strings.TrimPrefix(kv.Key, workload.Prefix)
 		}
 	}
-	return strings.TrimSpace(keys), int(must(n.Store.Count(s.ctx, raftstore.Range{Prefix: workload.Prefix + "addresses/"}))(s.t))
+	return strings.TrimSpace(keys),
+		int(must(n.Store.Count(s.ctx, raftstore.Range{Prefix: workload.Prefix + "addresses/"}))(s.t))
 }
 
 func TestOwnerMakesServicesAndRoutesWithItsSet(t *testing.T) {
@@ -59,7 +64,8 @@ func TestOwnerMakesServicesAndRoutesWithItsSet(t *testing.T) {
 				t.Fatalf("%q, want %q", got, want)
 			}
 		}
-		putAndExpect(exposedApp{"shop.example", []string{"", "admin"}}, "services/a/admin services/a/shop routes/a/shop")
+		putAndExpect(exposedApp{"shop.example", []string{"", "admin"}},
+			"services/a/admin services/a/shop routes/a/shop")
 		check(t, n.WaitRevision(s.ctx, n.Store.Revision()))
 		if name := must(fetchName(s.ctx, n.Dialer, "shop.a:http"))(t); !strings.HasPrefix(name, "shop-") {
 			t.Error(name)
@@ -70,19 +76,26 @@ func TestOwnerMakesServicesAndRoutesWithItsSet(t *testing.T) {
 
 		// What the cluster has given a service stays, and nothing is written without a reason.
 		balanced := []netip.Addr{netip.MustParseAddr("192.0.2.1")}
-		must(n.Services.Update(s.ctx, "a/shop", func(s *clusterparts.Service) error { s.LoadBalancerIPs = balanced; return nil }))(t)
+		must(n.Services.Update(s.ctx, "a/shop", func(s *clusterparts.Service) error {
+			s.LoadBalancerIPs = balanced
+			return nil
+		}))(t)
 		before := must(n.Services.Get(s.ctx, "a/shop"))(t)
 		own := webService()
 		own.Owner = "/apps/a/shop"
 		must(n.Services.Put(s.ctx, "a/own", own))(t)
 		putAndExpect(exposedApp{Services: []string{""}}, "services/a/own services/a/shop")
 		time.Sleep(time.Second)
-		if after := must(n.Services.Get(s.ctx, "a/shop"))(t); after.Revision != before.Revision || !slices.Equal(after.Value.LoadBalancerIPs, balanced) {
+		after := must(n.Services.Get(s.ctx, "a/shop"))(t)
+		if after.Revision != before.Revision || !slices.Equal(after.Value.LoadBalancerIPs, balanced) {
 			t.Errorf("%+v became %+v", before, after)
 		}
 
 		must(n.Services.Delete(s.ctx, "a/shop"))(t)
-		s.within(time.Second, "the service is back", func() bool { _, err := n.Services.Get(s.ctx, "a/shop"); return err == nil })
+		s.within(time.Second, "the service is back", func() bool {
+			_, err := n.Services.Get(s.ctx, "a/shop")
+			return err == nil
+		})
 		must(apps.Delete(s.ctx, "a/shop"))(t)
 		s.expectNothingLeft(n)
 		if keys, taken := s.listExposed(n); keys != "" || taken != addresses {
@@ -95,7 +108,9 @@ func TestOwnerLeavesTheServiceOfAnother(t *testing.T) {
 	onOneNode(t, cluster.Config{Controllers: []workload.Controller{exposedApps}}, func(s *simulation, n *cluster.Node) {
 		apps := exposedApps.Table(n.Store)
 		for path, a := range map[string]exposedApp{
-			"services[1].name": {Services: []string{"", "shop"}}, "services[0].metadata.name": {Services: []string{"A"}}, "routes[0].hosts[0]": {Host: "a b"},
+			"services[1].name":          {Services: []string{"", "shop"}},
+			"services[0].metadata.name": {Services: []string{"A"}},
+			"routes[0].hosts[0]":        {Host: "a b"},
 		} {
 			if _, err := apps.Put(s.ctx, "a/shop", a); !isFieldErrorFor(err, path) {
 				t.Errorf("%s: %v", path, err)
@@ -105,7 +120,8 @@ func TestOwnerLeavesTheServiceOfAnother(t *testing.T) {
 		must(apps.Put(s.ctx, "a/shop", exposedApp{Services: []string{""}}))(t)
 		time.Sleep(10 * time.Second)
 		status := must(apps.Status(s.ctx, "a/shop"))(t)
-		if status.State != workload.Progressing || status.Available != 1 || status.Message != "the name a/shop is taken by another service" ||
+		if status.State != workload.Progressing || status.Available != 1 ||
+			status.Message != "the name a/shop is taken by another service" ||
 			must(n.Services.Get(s.ctx, "a/shop"))(t).Revision != written {
 			t.Errorf("%+v", status)
 		}
@@ -123,8 +139,11 @@ func TestServiceGoesWithItsOwner(t *testing.T) {
 			return err
 		}
 		for name, owner := range map[string]clusterparts.Service{
-			"any": {Owner: "/tenants/a"}, "this": {Owner: "/tenants/a", OwnerCreated: created}, "earlier": {Owner: "/tenants/a", OwnerCreated: created - 1},
-			"missing": {Owner: "/tenants/b"}, "none": {},
+			"any":     {Owner: "/tenants/a"},
+			"this":    {Owner: "/tenants/a", OwnerCreated: created},
+			"earlier": {Owner: "/tenants/a", OwnerCreated: created - 1},
+			"missing": {Owner: "/tenants/b"},
+			"none":    {},
 		} {
 			owner.Ports = webService().Ports
 			if _, err := env.Services.Put(ctx, "a/"+name, owner, env.Fenced()); err != nil {

@@ -25,30 +25,32 @@ import (
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
-// Parts are the configurations that Open has derived from Config, for Config.Tune to change. A part whose pointer is nil is left
-// out, and its field of [Node] is nil. A worker ignores the store, gossip, Scheduler, SecretKey and Workers, so one Tune serves all nodes.
+// Parts are the configurations that Open has derived from Config, for Config.Tune to change. A part whose pointer is
+// nil is left out, and its field of [Node] is nil. A worker ignores the store, gossip, Scheduler, SecretKey and
+// Workers, so one Tune serves all nodes.
 type Parts struct {
-	// Store is this node's replica. With neither it nor OwnStore the node only watches the members: it has no tables and no
-	// network parts, and its other methods return ErrNoStore.
+	// Store is this node's replica. With neither it nor OwnStore the node only watches the members: it has no tables
+	// and no network parts, and its other methods return ErrNoStore.
 	Store *raftstore.Config
-	// OwnStore is used instead of Store. The application forms its cluster, and closes it after the node. Its heartbeat timeout
-	// should be at most a twentieth of Failover.
+	// OwnStore is used instead of Store. The application forms its cluster, and closes it after the node. Its heartbeat
+	// timeout should be at most a twentieth of Failover.
 	OwnStore *raftstore.Store
-	// Gossip finds the store's peers. Without it they are found through Config.Join alone, and a wildcard needs Config.Advertise.
+	// Gossip finds the store's peers. Without it they are found through Config.Join alone, and a wildcard needs
+	// Config.Advertise.
 	Gossip *membership.Config
-	// OwnGossip is used instead of Gossip. The node adds the offer "store" to it, and takes its labels, taints and resources
-	// from it unless it has none. The application closes it after the node.
+	// OwnGossip is used instead of Gossip. The node adds the offer "store" to it, and takes its labels, taints and
+	// resources from it unless it has none. The application closes it after the node.
 	OwnGossip *membership.Members
 
-	// WatchOnly makes a node that reads the cluster and serves its names and services, but writes nothing by itself: it is not
-	// among the Nodes, takes no pods and never leads. Set Config.Learner too.
+	// WatchOnly makes a node that reads the cluster and serves its names and services, but writes nothing by itself: it
+	// is not among the Nodes, takes no pods and never leads. Set Config.Learner too.
 	WatchOnly bool
 	// Workers is for a server, and Worker for a worker.
 	Workers WorkerRules
 	Worker  WorkerConfig
 
-	// Scheduler places the pods while this node leads. The node fills in the watches, Bind and Evict that are nil. Without it
-	// the application places them with Node.Pods.Bind; leave it out on all nodes then.
+	// Scheduler places the pods while this node leads. The node fills in the watches, Bind and Evict that are nil.
+	// Without it the application places them with Node.Pods.Bind; leave it out on all nodes then.
 	Scheduler *loop.Config
 
 	// Endpoints tracks the services' endpoints. Without it there are no Dialer, Zone, DNS and Proxy either.
@@ -58,34 +60,36 @@ type Parts struct {
 	// DNS serves Zone, besides any Routes that it is given. It listens on a free port of 127.0.0.1; for Namespaces and
 	// PodNetwork.DNS, where pods find it.
 	DNS *dns.Config
-	// Forward is where DNS sends the queries for other names. It is set only where pods use DNS, to the machine's resolvers. If
-	// Open finds none, it logs that, and such queries are refused.
+	// Forward is where DNS sends the queries for other names. It is set only where pods use DNS, to the machine's
+	// resolvers. If Open finds none, it logs that, and such queries are refused.
 	Forward *dns.ForwardConfig
-	// Proxy serves the virtual IPs and node ports. The node fills in NodeAddrs and, in user space, Admit, if they are nil.
+	// Proxy serves the virtual IPs and node ports. The node fills in NodeAddrs and, in user space, Admit, if they are
+	// nil.
 	Proxy *proxy.Config
 	// Policy tracks the network policies. Without it none is enforced on this node.
 	Policy *netpolicy.TrackerConfig
 	// Enforcer puts the policies into the kernel. It is set only for Namespaces. The node adds its own to PodPrefixes.
 	Enforcer *netpolicy.Config
-	// WaitRevision is for a data plane of the application's own, which follows Node.Endpoints or Node.Policy. It returns when that
-	// has reached a revision. Pods start and stop only when all nodes have.
+	// WaitRevision is for a data plane of the application's own, which follows Node.Endpoints or Node.Policy. It
+	// returns when that has reached a revision. Pods start and stop only when all nodes have.
 	WaitRevision func(ctx context.Context, rev uint64) error
 
 	// Pressure keeps room on the node's disk and in its memory. [Local] leaves it out, since its nodes share both.
 	Pressure *PressureConfig
 
-	// SecretKey is the node's own key, 32 random bytes. With it and the store, or a backup, one can read all Secrets. Nodes may share one,
-	// for instance from a vault. Default: the file secrets.key in Dir, which is made if it is missing.
+	// SecretKey is the node's own key, 32 random bytes. With it and the store, or a backup, one can read all Secrets.
+	// Nodes may share one, for instance from a vault. Default: the file secrets.key in Dir, which is made if it is
+	// missing.
 	SecretKey []byte
 
-	// LogFileSize is the size in bytes at which a pod's log file is rotated: 4 KiB to 1 TiB. Default 10 MiB. The file of a process is
-	// looked at once a second, and not while the node process is away.
+	// LogFileSize is the size in bytes at which a pod's log file is rotated: 4 KiB to 1 TiB. Default 10 MiB. The file
+	// of a process is looked at once a second, and not while the node process is away.
 	LogFileSize int64
 	// LogFiles is how many log files a pod keeps, with the one that it writes: 2 to 1,000. Default 5.
 	LogFiles int
 
-	// PretendChecks is for pods that only pretend to run. Their hooks, and the checks of their liveness and startup probes, pass at once;
-	// a readiness probe asks Config.Probe in place of its own check. Default: all are made.
+	// PretendChecks is for pods that only pretend to run. Their hooks, and the checks of their liveness and startup
+	// probes, pass at once; a readiness probe asks Config.Probe in place of its own check. Default: all are made.
 	PretendChecks bool
 }
 
@@ -95,19 +99,42 @@ func (w *wiring) deriveParts() Parts {
 	zone := c.Labels[clusterparts.LabelZone]
 	p := Parts{
 		Store: &raftstore.Config{
-			Name: c.Name, Cluster: c.Cluster, Dir: filepath.Join(c.Dir, "store"), Join: c.Join, BootstrapExpect: c.BootstrapExpect,
-			Learner: c.Learner, TLS: w.tls, HeartbeatTimeout: w.timings.Heartbeat, Logger: log,
+			Name:             c.Name,
+			Cluster:          c.Cluster,
+			Dir:              filepath.Join(c.Dir, "store"),
+			Join:             c.Join,
+			BootstrapExpect:  c.BootstrapExpect,
+			Learner:          c.Learner,
+			TLS:              w.tls,
+			HeartbeatTimeout: w.timings.Heartbeat,
+			Logger:           log,
 		},
 		Gossip: &membership.Config{
-			Name: c.Name, Cluster: c.Cluster, Dir: filepath.Join(c.Dir, "gossip"), Seeds: c.Join, Advertise: c.Advertise,
-			TLS: w.tls, Attributes: c.initialAttributes(), Logger: log,
+			Name:       c.Name,
+			Cluster:    c.Cluster,
+			Dir:        filepath.Join(c.Dir, "gossip"),
+			Seeds:      c.Join,
+			Advertise:  c.Advertise,
+			TLS:        w.tls,
+			Attributes: c.initialAttributes(),
+			Logger:     log,
 		},
 		Scheduler: &loop.Config{Preempt: scheduler.PreemptLower, Workers: 64, Logger: log},
 		Endpoints: &service.TrackerConfig{Logger: log},
-		Zone:      &dns.ZoneConfig{Origin: "cluster.local.", Reverse: append(append([]netip.Prefix{}, pods.Pods...), pods.Services...), NodeZone: zone, Logger: log},
-		DNS:       &dns.Config{Network: unlessSystem(pods.Network), Logger: log},
+		Zone: &dns.ZoneConfig{
+			Origin:   "cluster.local.",
+			Reverse:  append(append([]netip.Prefix{}, pods.Pods...), pods.Services...),
+			NodeZone: zone,
+			Logger:   log,
+		},
+		DNS: &dns.Config{Network: unlessSystem(pods.Network), Logger: log},
 		Proxy: &proxy.Config{
-			Node: c.Name, Zone: zone, Mode: proxy.Userspace, ClientAddress: pods.Mode == Loopback, Network: unlessSystem(pods.Network), Logger: log,
+			Node:          c.Name,
+			Zone:          zone,
+			Mode:          proxy.Userspace,
+			ClientAddress: pods.Mode == Loopback,
+			Network:       unlessSystem(pods.Network),
+			Logger:        log,
 		},
 		Policy: &netpolicy.TrackerConfig{Logger: log},
 
@@ -130,8 +157,8 @@ func (w *wiring) deriveParts() Parts {
 	return p
 }
 
-// useKernelDataPlanes changes the default parts for Namespaces mode, before Tune sees them. The rules outlive the node process,
-// as pods may.
+// useKernelDataPlanes changes the default parts for Namespaces mode, before Tune sees them. The rules outlive the node
+// process, as pods may.
 func (p *Parts) useKernelDataPlanes(c *Config, log *slog.Logger) {
 	network := &c.PodNetwork
 	p.Proxy.Mode, p.Proxy.NetNS, p.Proxy.OnClose = proxy.NFTables, network.NetNS, proxy.Keep
@@ -140,13 +167,15 @@ func (p *Parts) useKernelDataPlanes(c *Config, log *slog.Logger) {
 	p.DNS.FreeBind = true // its addresses come once it knows all names
 	for _, pods := range network.Pods {
 		p.Proxy.Inside, p.DNS.Recursion = append(p.Proxy.Inside, pods), append(p.DNS.Recursion, pods)
-		// No pod has the first address. It tells the Enforcer which families to check the machine for, until it gets the node's prefixes.
+		// No pod has the first address. It tells the Enforcer which families to check the machine for, until it gets
+		// the node's prefixes.
 		p.Enforcer.PodPrefixes = append(p.Enforcer.PodPrefixes, netip.PrefixFrom(pods.Addr(), pods.Addr().BitLen()))
 		p.DNS.Listen = append(p.DNS.Listen, netip.AddrPortFrom(podnet.ResolverAddr(pods.Addr()), 53).String())
 	}
 }
 
-// unlessSystem returns nil for the operating system's network, which some parts use in faster ways than a Network offers.
+// unlessSystem returns nil for the operating system's network, which some parts use in faster ways than a Network
+// offers.
 func unlessSystem(network clusterparts.Network) clusterparts.Network {
 	if _, system := network.(clusterparts.SystemNetwork); system {
 		return nil
@@ -219,7 +248,8 @@ func (p *Parts) settle(c *Config, isWorker bool) error {
 		return errs.Err()
 	}
 	if p.Scheduler.State != nil || p.Scheduler.LostAfter != 0 {
-		errs.Add("Scheduler", "must have no State and no LostAfter: each leader makes its own, and Config.Failover sets the time")
+		errs.Add("Scheduler",
+			"must have no State and no LostAfter: each leader makes its own, and Config.Failover sets the time")
 	}
 	return errors.Join(errs.Err(), leader.ValidateScheduler(*p.Scheduler))
 }

@@ -35,7 +35,11 @@ func (w *wiring) openGossip() (err error) {
 	}
 	addr := cmp.Or(w.cfg.Advertise.Addr(), w.port.Addr().Addr())
 	if addr.IsUnspecified() && w.Members == nil {
-		return &clusterparts.FieldError{Object: "cluster.Config", Path: "Advertise", Reason: "is required if Listen is a wildcard and gossip is left out"}
+		return &clusterparts.FieldError{
+			Object: "cluster.Config",
+			Path:   "Advertise",
+			Reason: "is required if Listen is a wildcard and gossip is left out",
+		}
 	}
 	if addr.IsUnspecified() {
 		addr = w.Members.Self().Addr.Addr()
@@ -66,7 +70,8 @@ func (w *wiring) openStore() (err error) {
 			a.Offers = withOffer(a.Offers, offer)
 		}
 		if initial := w.cfg.initialAttributes(); w.parts.OwnGossip != nil {
-			a.Labels, a.Resources = firstNonEmpty(a.Labels, initial.Labels), firstNonEmpty(a.Resources, initial.Resources)
+			a.Labels, a.Resources = firstNonEmpty(a.Labels, initial.Labels), firstNonEmpty(a.Resources,
+				initial.Resources)
 			if len(a.Taints) == 0 {
 				a.Taints = initial.Taints
 			}
@@ -90,8 +95,8 @@ func firstNonEmpty[M ~map[string]V, V any](a, b M) M {
 	return b
 }
 
-// memberAsPeer is a member as the store's discovery sees it. One that has left is of no interest once the store has removed it: the
-// store would refuse a new node of that name, which may reach it sooner than gossip.
+// memberAsPeer is a member as the store's discovery sees it. One that has left is of no interest once the store has
+// removed it: the store would refuse a new node of that name, which may reach it sooner than gossip.
 func (w *wiring) memberAsPeer(m membership.Member) (raftstore.Peer, bool) {
 	if m.State == membership.Left && !w.isPeer(m.Name) {
 		return raftstore.Peer{}, false
@@ -110,8 +115,13 @@ func (w *wiring) isPeer(name string) bool {
 func (w *wiring) openPodNetwork() (err error) {
 	p := &w.parts
 	cfg := podnet.Config{
-		PodNetwork: w.cfg.PodNetwork, Node: w.name, NodeAddr: w.addr.Addr().WithZone(""),
-		MachineAddrs: w.machineAddrs, Barrier: &w.barriers, ResolvConf: filepath.Join(w.cfg.Dir, "resolv.conf"), Logger: w.log,
+		PodNetwork:   w.cfg.PodNetwork,
+		Node:         w.name,
+		NodeAddr:     w.addr.Addr().WithZone(""),
+		MachineAddrs: w.machineAddrs,
+		Barrier:      &w.barriers,
+		ResolvConf:   filepath.Join(w.cfg.Dir, "resolv.conf"),
+		Logger:       w.log,
 	}
 	if w.port != nil {
 		cfg.NodePort = w.port.Addr().Port()
@@ -131,7 +141,8 @@ func (w *wiring) openPodNetwork() (err error) {
 	}
 	w.closers = append(w.closers, w.network.Close)
 	if (cfg.Mode == Namespaces || cfg.DNS) && p.DNS != nil && w.cfg.Run != nil && len(w.network.DNS("").Servers) == 0 {
-		w.log.Warn("pods get no resolv.conf: the DNS server is not on port 53 of an address that they reach", "listen", p.DNS.Listen)
+		w.log.Warn("pods get no resolv.conf: the DNS server is not on port 53 of an address that they reach",
+			"listen", p.DNS.Listen)
 	}
 	return nil
 }
@@ -160,7 +171,12 @@ func (w *wiring) openServices() (err error) {
 	if p.Endpoints == nil {
 		return nil
 	}
-	dialer := proxy.DialerConfig{Node: w.cfg.Name, Zone: w.cfg.Labels[clusterparts.LabelZone], Admit: w.network.Admit, Network: w.network.ForDialer()}
+	dialer := proxy.DialerConfig{
+		Node:    w.cfg.Name,
+		Zone:    w.cfg.Labels[clusterparts.LabelZone],
+		Admit:   w.network.Admit,
+		Network: w.network.ForDialer(),
+	}
 	if w.worker != nil {
 		dialer.Fetch = w.worker.uplink.Fetch
 	}
@@ -210,7 +226,10 @@ func (w *wiring) openDNS() (err error) {
 		case err == nil:
 			w.closers, routes["."] = append(w.closers, forwarder.Close), forwarder
 		case fault != nil && fault.Path == "ResolvConf" && len(w.parts.Forward.Upstreams) == 0:
-			w.log.Warn("the machine has no resolver, so pods resolve only the cluster's names until the node is opened again", "error", err)
+			w.log.Warn(
+				"the machine has no resolver, so pods resolve only the cluster's names until the node is opened again",
+				"error", err,
+			)
 		default:
 			return err
 		}
@@ -218,7 +237,9 @@ func (w *wiring) openDNS() (err error) {
 	maps.Copy(routes, cfg.Routes)
 	cfg.Routes = routes
 	if cfg.Answered == nil && w.Enforcer != nil {
-		cfg.Answered = func(ctx context.Context, _ netip.Addr, name string, addrs []netip.Addr, ttl time.Duration) error {
+		cfg.Answered = func(
+			ctx context.Context, _ netip.Addr, name string, addrs []netip.Addr, ttl time.Duration,
+		) error {
 			return w.Enforcer.Resolved(ctx, name, addrs, ttl) // the firewall opens before a pod learns the addresses
 		}
 	}

@@ -86,12 +86,16 @@ func TestRestartPoliciesAndExitStatus(t *testing.T) {
 			{"crash", "", "Running 5 0 success"},
 		}
 		for _, c := range cases {
-			must(n.Pods.Put(s.ctx, "default/"+c.command, workload.Pod{Command: []string{c.command}, Restart: c.restart}))(t)
+			must(n.Pods.Put(s.ctx, "default/"+c.command, workload.Pod{
+				Command: []string{c.command},
+				Restart: c.restart,
+			}))(t)
 		}
 		time.Sleep(3 * time.Second)
 		for _, c := range cases {
 			status := s.pod(n, "default/"+c.command).Status
-			if got := fmt.Sprint(status.Phase, " ", status.Restarts, " ", status.Exit.Code, " ", status.Exit.Message); !strings.HasPrefix(got, c.want) || status.Ready {
+			got := fmt.Sprint(status.Phase, " ", status.Restarts, " ", status.Exit.Code, " ", status.Exit.Message)
+			if !strings.HasPrefix(got, c.want) || status.Ready {
 				t.Errorf("%s: %s", c.command, got)
 			}
 		}
@@ -110,7 +114,9 @@ func TestRestartPoliciesAndExitStatus(t *testing.T) {
 		}
 		must(n.Pods.Delete(s.ctx, "default/ok"))(t)
 		must(n.Pods.Put(s.ctx, "default/fail", workload.Pod{Command: []string{"ok"}, Restart: workload.Never}))(t)
-		s.within(failover, "a changed pod runs again", func() bool { return s.pod(n, "default/fail").Status.Phase == workload.Succeeded })
+		s.within(failover, "a changed pod runs again", func() bool {
+			return s.pod(n, "default/fail").Status.Phase == workload.Succeeded
+		})
 		if s.countPods(n) != 5 {
 			t.Error("a finished pod is not deleted")
 		}
@@ -171,7 +177,8 @@ func TestProbes(t *testing.T) {
 		after := func(d time.Duration, wantReady bool, restarts int, message string) {
 			t.Helper()
 			time.Sleep(d)
-			if got := s.pod(n, "default/p").Status; got.Ready != wantReady || got.Restarts != restarts || !strings.Contains(got.Message, message) {
+			got := s.pod(n, "default/p").Status
+			if got.Ready != wantReady || got.Restarts != restarts || !strings.Contains(got.Message, message) {
 				t.Fatalf("%+v", got)
 			}
 		}
@@ -189,7 +196,8 @@ func TestProbes(t *testing.T) {
 		alive.Store(false)
 		after(19*time.Second, true, 1, "")
 		after(12*time.Second, true, 2, "")
-		if exit := s.pod(n, "default/p").Status.Exit; !strings.Contains(exit.Message, "liveness probe") || exit.Code == 0 {
+		exit := s.pod(n, "default/p").Status.Exit
+		if !strings.Contains(exit.Message, "liveness probe") || exit.Code == 0 {
 			t.Errorf("%+v", exit)
 		}
 	})
@@ -216,7 +224,8 @@ func TestPodSeesNoProbeOnItsOwnListener(t *testing.T) {
 	})
 }
 
-// A node that hears late must have judged a pod's address before the pod sends, and must have let go of it before the next pod has it.
+// A node that hears late must have judged a pod's address before the pod sends, and must have let go of it before the
+// next pod has it.
 func TestPodsStartWhenAllNodesKnowThem(t *testing.T) {
 	var s *simulation
 	var checked atomic.Int32
@@ -226,19 +235,24 @@ func TestPodsStartWhenAllNodesKnowThem(t *testing.T) {
 		}
 		server := s.runs()[slices.IndexFunc(s.runs(), func(r cluster.Running) bool { return r.Labels["app"] == "web" })]
 		for _, n := range s.Nodes() {
-			if err := n.Policy.Admit(ctx, r.Addr(""), server.Addr(""), clusterparts.TCP); (err == nil) != (r.Labels["role"] == "friend") {
+			err := n.Policy.Admit(ctx, r.Addr(""), server.Addr(""), clusterparts.TCP)
+			if (err == nil) != (r.Labels["role"] == "friend") {
 				t.Errorf("%s says of the %s: %v", n.Name(), r.Labels["role"], err)
 			}
 		}
 		_, err := fetchName(ctx, r.Network, "web.default:http")
-		if _, denied := errors.AsType[*netpolicy.DeniedError](err); denied != (r.Labels["role"] == "stranger") || !denied && err != nil {
+		_, denied := errors.AsType[*netpolicy.DeniedError](err)
+		if denied != (r.Labels["role"] == "stranger") || !denied && err != nil {
 			t.Errorf("the %s: %v", r.Labels["role"], err)
 		}
 		checked.Add(1)
 		return nil
 	}
 	// With a shorter Failover, the slow node would now and then count as lagging, and not be waited for.
-	cfg := cluster.LocalConfig{Nodes: 5, Node: cluster.Config{Run: run, Failover: 30 * time.Second, PodNetwork: cluster.PodNetwork{NodeBits: 3}}}
+	cfg := cluster.LocalConfig{
+		Nodes: 5,
+		Node:  cluster.Config{Run: run, Failover: 30 * time.Second, PodNetwork: cluster.PodNetwork{NodeBits: 3}},
+	}
 	cfg.Configure = func(c *cluster.Config) {
 		if c.Name != "n4" {
 			c.Run = nil
@@ -252,12 +266,17 @@ func TestPodsStartWhenAllNodesKnowThem(t *testing.T) {
 		must(n.Policies.Put(s.ctx, "default/web", netpolicy.NetworkPolicy{
 			PodSelector: must(clusterparts.ParseSelector("app=web"))(t),
 			Ingress: []netpolicy.Rule{{Peers: []netpolicy.Peer{{
-				Namespaces: must(clusterparts.ParseSelector(clusterparts.LabelNamespaceName + "=guests"))(t), Pods: must(clusterparts.ParseSelector("role=friend"))(t),
+				Namespaces: must(clusterparts.ParseSelector(clusterparts.LabelNamespaceName + "=guests"))(t),
+				Pods:       must(clusterparts.ParseSelector("role=friend"))(t),
 			}}}},
 		}))(t)
 		s.SetLatency("n5", 300*time.Millisecond)
 		for i := range 40 {
-			pod := workload.Pod{Labels: clusterparts.Labels{"role": []string{"friend", "stranger", "stranger"}[i%3]}, Ports: httpPort, Restart: workload.Never}
+			pod := workload.Pod{
+				Labels:  clusterparts.Labels{"role": []string{"friend", "stranger", "stranger"}[i%3]},
+				Ports:   httpPort,
+				Restart: workload.Never,
+			}
 			must(n.Pods.Put(s.ctx, fmt.Sprint("guests/p", i), pod))(t)
 		}
 		s.within(5*time.Minute, "all have connected", func() bool { return checked.Load() == 40 })
@@ -266,25 +285,30 @@ func TestPodsStartWhenAllNodesKnowThem(t *testing.T) {
 
 func TestOneStuckNodeDoesNotHoldUpAllPods(t *testing.T) {
 	var stuck atomic.Bool
-	cfg := cluster.LocalConfig{Nodes: 4, Node: cluster.Config{PodNetwork: cluster.PodNetwork{NodeBits: 3}}, Configure: func(c *cluster.Config) {
-		if c.Name != "n1" {
-			c.Run = nil
-		}
-		c.Tune = func(p *cluster.Parts) {
-			p.WaitRevision = func(ctx context.Context, _ uint64) error {
-				for c.Name == "n4" && stuck.Load() && retry.Sleep(ctx, 100*time.Millisecond) {
-				}
-				return ctx.Err()
+	cfg := cluster.LocalConfig{
+		Nodes: 4,
+		Node:  cluster.Config{PodNetwork: cluster.PodNetwork{NodeBits: 3}},
+		Configure: func(c *cluster.Config) {
+			if c.Name != "n1" {
+				c.Run = nil
 			}
-		}
-	}}
+			c.Tune = func(p *cluster.Parts) {
+				p.WaitRevision = func(ctx context.Context, _ uint64) error {
+					for c.Name == "n4" && stuck.Load() && retry.Sleep(ctx, 100*time.Millisecond) {
+					}
+					return ctx.Err()
+				}
+			}
+		},
+	}
 	simulate(t, cfg, func(s *simulation) {
 		n := s.Node("n1")
 		stuck.Store(true)
 		s.rollOut(n, "default/a", workload.Set{Replicas: 4})
 		began := time.Now()
 		s.rollOut(n, "default/b", workload.Set{Replicas: 1})
-		if took, lagging := time.Since(began), s.Node(n.Leader()).Stats().Lagging; took > 100*time.Millisecond || lagging != 1 {
+		took, lagging := time.Since(began), s.Node(n.Leader()).Stats().Lagging
+		if took > 100*time.Millisecond || lagging != 1 {
 			t.Errorf("the second pod took %v; %d nodes lag", took, lagging)
 		}
 		// But an address is not given again while that node takes it for another pod.
@@ -295,7 +319,9 @@ func TestOneStuckNodeDoesNotHoldUpAllPods(t *testing.T) {
 			t.Errorf("%d pods run", len(s.runs()))
 		}
 		stuck.Store(false)
-		s.within(time.Second, "the new pod runs", func() bool { return len(s.runs()) == 2 && s.Node(n.Leader()).Stats().Lagging == 0 })
+		s.within(time.Second, "the new pod runs", func() bool {
+			return len(s.runs()) == 2 && s.Node(n.Leader()).Stats().Lagging == 0
+		})
 	})
 }
 
@@ -314,7 +340,12 @@ func TestClaimsKeepTheirDataAndTheirNode(t *testing.T) {
 	}
 	dir := t.TempDir()
 	simulate(t, cluster.LocalConfig{Dir: dir, Node: cluster.Config{Run: run}}, func(s *simulation) {
-		set := workload.Set{Kind: workload.StatefulSet, Replicas: 1, Claims: []workload.Claim{{Name: "data"}}, Pod: workload.Pod{Image: "a"}}
+		set := workload.Set{
+			Kind:     workload.StatefulSet,
+			Replicas: 1,
+			Claims:   []workload.Claim{{Name: "data"}},
+			Pod:      workload.Pod{Image: "a"},
+		}
 		s.rollOut(s.Node("n1"), "default/db", set)
 		home := s.runs()[0].Status.Node
 		n := s.otherThan(home)
@@ -340,7 +371,9 @@ func TestClaimsKeepTheirDataAndTheirNode(t *testing.T) {
 		s.rollOut(n, "default/db", set)
 		s.within(time.Minute, "two claims are left", func() bool { return countDirs() == 2 })
 		must(n.Sets.Delete(s.ctx, "default/db"))(t)
-		s.within(time.Minute, "no claim is left", func() bool { return countDirs() == 0 && len(must(clusterparts.Collect(s.ctx, n.Claims.Watch))(t)) == 0 })
+		s.within(time.Minute, "no claim is left", func() bool {
+			return countDirs() == 0 && len(must(clusterparts.Collect(s.ctx, n.Claims.Watch))(t)) == 0
+		})
 		var seen []string
 		for _, line := range log.lines {
 			seen = append(seen, line[:strings.Index(line, "@")])
@@ -361,7 +394,8 @@ func TestPreemptionAndQuota(t *testing.T) {
 		must(n.Sets.Put(s.ctx, "small/two", workload.Set{Replicas: 2}))(t)
 		time.Sleep(time.Second)
 		low := must(n.Sets.Pods(s.ctx, "default/low"))(t)[0]
-		if runs := s.runs(); len(runs) != 2 || runs[0].Priority != 1 || !strings.Contains(low.Status.Message, "too little cpu") {
+		runs := s.runs()
+		if len(runs) != 2 || runs[0].Priority != 1 || !strings.Contains(low.Status.Message, "too little cpu") {
 			t.Errorf("%d run; %+v", len(runs), low.Status)
 		}
 	})
@@ -374,7 +408,9 @@ func TestPodThatIsStartedAnewAfterARestartGetsItsTimeToStart(t *testing.T) {
 	}
 	onOneNode(t, cluster.Config{Run: slowStart}, func(s *simulation, n *cluster.Node) {
 		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{
-			Ports: httpPort, Startup: &workload.Probe{Period: time.Second, Failures: 60}, Liveness: &workload.Probe{Period: time.Second},
+			Ports:    httpPort,
+			Startup:  &workload.Probe{Period: time.Second, Failures: 60},
+			Liveness: &workload.Probe{Period: time.Second},
 		}))(t)
 		s.within(time.Minute, "it is ready", func() bool { return s.pod(n, "default/p").Status.Ready })
 		check(t, n.Close())
@@ -402,10 +438,13 @@ func TestPodIsNotReadyWhileItsProbesAreHeld(t *testing.T) {
 			n := s.Node("n1")
 			must(n.Pods.Put(s.ctx, "default/p", workload.Pod{}))(t)
 			time.Sleep(2 * time.Second)
-			if status := s.pod(n, "default/p").Status; status.Ready || late < time.Millisecond && !status.ReadySince.IsZero() {
+			status := s.pod(n, "default/p").Status
+			if status.Ready || late < time.Millisecond && !status.ReadySince.IsZero() {
 				t.Errorf("held after %v: %+v", late, status)
 			}
-			s.within(2*time.Second, "it is ready once it has started", func() bool { return s.pod(n, "default/p").Status.Ready })
+			s.within(2*time.Second, "it is ready once it has started", func() bool {
+				return s.pod(n, "default/p").Status.Ready
+			})
 		})
 	}
 }

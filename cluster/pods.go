@@ -28,7 +28,8 @@ func (w *wiring) wirePods() (err error) {
 	w.podLogs = &podlog.Logs{Root: dirs, FileSize: w.parts.LogFileSize, Files: w.parts.LogFiles}
 	if w.cfg.Run == nil {
 		if left := dirs.Count(); left > 0 {
-			w.log.Warn("Config.Run is not set, so pods that an earlier program has left running are not stopped", "pods", left)
+			w.log.Warn("Config.Run is not set, so pods that an earlier program has left running are not stopped",
+				"pods", left)
 		}
 		return nil
 	}
@@ -41,8 +42,9 @@ func (w *wiring) wirePods() (err error) {
 	}
 	w.volumes = volume.New(volume.Config{
 		Node: w.name, Dir: filepath.Join(w.cfg.Dir, "claims"), Logger: w.log,
-		Claims: ownShare(w, func(v *view.View) *table.Cache[workload.Claim] { return v.Claims }, func(c workload.Claim) string { return c.Status.Node }),
-		InUse:  func(ctx context.Context, c workload.Claim) bool { return w.agent.UsesClaim(ctx, c) },
+		Claims: ownShare(w, func(v *view.View) *table.Cache[workload.Claim] { return v.Claims },
+			func(c workload.Claim) string { return c.Status.Node }),
+		InUse: func(ctx context.Context, c workload.Claim) bool { return w.agent.UsesClaim(ctx, c) },
 		Release: func(ctx context.Context, key string) error {
 			_, err := w.Claims.Release(ctx, key, w.name)
 			return err
@@ -55,13 +57,31 @@ func (w *wiring) wirePods() (err error) {
 		reports = w.worker.uplink
 	}
 	w.agent, err = agent.New(agent.Config{
-		Node: w.name, Timings: w.timings, Run: w.cfg.Run, Probe: w.cfg.Probe, Describe: func(r *Running) { r.Store, r.KV, r.LocalKV = w.Store, w.KV, w.Share.KV },
-		Pods:    ownShare(w, func(v *view.View) *table.Cache[*workload.Pod] { return v.Pods }, func(p *workload.Pod) string { return p.Status.Node }),
-		Reports: reports, LeaseEnd: w.heartbeat.LeaseEnd, WaitSettled: w.barriers.waitSettled,
-		Network: w.network, Dial: w.cfg.PodNetwork.Network, Dirs: dirs, Logs: w.podLogs, Files: w.files, Volumes: w.volumes.Dirs, Logger: w.log,
-		Guards:     podrun.Guards{Waived: slices.Clone(w.cfg.Waive), Written: w.writtenGuards},
-		RunsImages: slices.ContainsFunc(w.cfg.Addons, runsImages), Pretends: w.parts.PretendChecks,
-		Provision: w.volumes.Provision, SharedAddrs: sharedAddrs, OthersRunPods: w.othersRunPods, WriteConditions: w.heartbeat.WriteAttributes,
+		Node:     w.name,
+		Timings:  w.timings,
+		Run:      w.cfg.Run,
+		Probe:    w.cfg.Probe,
+		Describe: func(r *Running) { r.Store, r.KV, r.LocalKV = w.Store, w.KV, w.Share.KV },
+		Pods: ownShare(w, func(v *view.View) *table.Cache[*workload.Pod] {
+			return v.Pods
+		}, func(p *workload.Pod) string { return p.Status.Node }),
+		Reports:         reports,
+		LeaseEnd:        w.heartbeat.LeaseEnd,
+		WaitSettled:     w.barriers.waitSettled,
+		Network:         w.network,
+		Dial:            w.cfg.PodNetwork.Network,
+		Dirs:            dirs,
+		Logs:            w.podLogs,
+		Files:           w.files,
+		Volumes:         w.volumes.Dirs,
+		Logger:          w.log,
+		Guards:          podrun.Guards{Waived: slices.Clone(w.cfg.Waive), Written: w.writtenGuards},
+		RunsImages:      slices.ContainsFunc(w.cfg.Addons, runsImages),
+		Pretends:        w.parts.PretendChecks,
+		Provision:       w.volumes.Provision,
+		SharedAddrs:     sharedAddrs,
+		OthersRunPods:   w.othersRunPods,
+		WriteConditions: w.heartbeat.WriteAttributes,
 	})
 	if err == nil {
 		w.agent.AddStep(w.volumes.Step())
@@ -73,7 +93,9 @@ func (w *wiring) wirePods() (err error) {
 func ownShare[T any](w *wiring, cache func(*view.View) *table.Cache[T], nodeOf func(T) string) mirror.Source[T] {
 	return mirror.Source[T]{
 		Watch: func(ctx context.Context) iter.Seq2[clusterparts.Event[T], error] {
-			return clusterparts.Map(cache(w.caches.Load()).Watch, func(row T) (T, bool) { return row, nodeOf(row) == w.name })(ctx)
+			return clusterparts.Map(cache(w.caches.Load()).Watch, func(row T) (T, bool) {
+				return row, nodeOf(row) == w.name
+			})(ctx)
 		},
 		Sync: func(ctx context.Context, atLeast uint64) (uint64, error) {
 			rev := max(atLeast, w.replica.Revision())
@@ -109,7 +131,8 @@ func (w *wiring) othersRunPods() bool {
 		return true
 	}
 	for _, row := range w.caches.Load().Nodes.All() {
-		if i := row.Value; i.Name != w.name && i.Status.RunsPods && i.Status.State == Up && !i.ForScheduler().Unschedulable {
+		i := row.Value
+		if i.Name != w.name && i.Status.RunsPods && i.Status.State == Up && !i.ForScheduler().Unschedulable {
 			return true
 		}
 	}
@@ -129,7 +152,8 @@ func (r podReports) Release(ctx context.Context, p *workload.Pod, why string) (u
 }
 
 func (r podReports) Evict(ctx context.Context, p *workload.Pod, why string) error {
-	if _, err := r.Pods.Evict(ctx, p.Key(), why, raftstore.If(p.PlacementFence())); !errors.Is(err, raftstore.ErrConflict) {
+	_, err := r.Pods.Evict(ctx, p.Key(), why, raftstore.If(p.PlacementFence()))
+	if !errors.Is(err, raftstore.ErrConflict) {
 		return err
 	}
 	return nil
@@ -139,7 +163,8 @@ func (w *wiring) clearPods() error {
 	if w.agent == nil {
 		return nil
 	}
-	if err := w.agent.Clear(); !errors.Is(err, raftstore.ErrVersion) { // the pods of a later program are not this one's to clear
+	if err := w.agent.Clear(); !errors.Is(err, raftstore.ErrVersion) {
+		// The pods of a later program are not this one's to clear.
 		return err
 	}
 	return nil

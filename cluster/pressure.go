@@ -10,20 +10,22 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
-// PressureConfig says how much room a node keeps for itself. With less it has the condition DiskPressure or MemoryPressure, which keeps
-// new pods away, and kills pods that are beyond their request for "ephemeral-storage" or "memory", the lowest priority first. The
-// condition ends when there is a quarter more than needed, and Config.Failover has passed. The zero value works.
+// PressureConfig says how much room a node keeps for itself. With less it has the condition DiskPressure or
+// MemoryPressure, which keeps new pods away, and kills pods that are beyond their request for "ephemeral-storage" or
+// "memory", the lowest priority first. The condition ends when there is a quarter more than needed, and Config.Failover
+// has passed. The zero value works.
 type PressureConfig struct {
-	// Disk is the bytes that are to stay free on the disk of Config.Dir. Default: a tenth of it, and at most 1 GiB. A twentieth of the
-	// inodes stay free too, and at most 50,000.
+	// Disk is the bytes that are to stay free on the disk of Config.Dir. Default: a tenth of it, and at most 1 GiB. A
+	// twentieth of the inodes stay free too, and at most 50,000.
 	Disk int64
 	// Memory is the bytes of memory that are to stay available. Default: a twentieth of it, and at most 512 MiB.
 	Memory int64
-	// Reserve is the bytes that a node with Config.Run holds in the file Dir/reserve, and gives to its store when the disk is full.
-	// It needs Linux, and a Parts.Store without an FS. Negative: none. Default: a tenth of the disk, and at most 128 MiB.
+	// Reserve is the bytes that a node with Config.Run holds in the file Dir/reserve, and gives to its store when the
+	// disk is full. It needs Linux, and a Parts.Store without an FS. Negative: none. Default: a tenth of the disk, and
+	// at most 128 MiB.
 	Reserve int64
-	// Measure is called by Open, and then about once a second. Default: the system's numbers; for memory on Linux, where the limit of
-	// a container counts too, and for the disk also on macOS and FreeBSD.
+	// Measure is called by Open, and then about once a second. Default: the system's numbers; for memory on Linux,
+	// where the limit of a container counts too, and for the disk also on macOS and FreeBSD.
 	Measure func() Room
 }
 

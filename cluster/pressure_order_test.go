@@ -15,7 +15,10 @@ import (
 func TestEvictionFollowsPriorityUntilTheCauseTakesTheRoom(t *testing.T) {
 	onSmallMachines(t, 1, func(s *simulation, n *cluster.Node, _ *smallMachines) {
 		for name, p := range map[string]workload.Pod{
-			"asked": {Priority: -5, Requests: scheduler.Resources{"ephemeral-storage": smallDisk / 4}}, "low": {Priority: -1}, "middle": {}, "high": {Priority: 9},
+			"asked":  {Priority: -5, Requests: scheduler.Resources{"ephemeral-storage": smallDisk / 4}},
+			"low":    {Priority: -1},
+			"middle": {},
+			"high":   {Priority: 9},
 		} {
 			p.Image = "uses the disk"
 			must(n.Pods.Put(s.ctx, "default/"+name, p))(t)
@@ -42,7 +45,11 @@ func TestEvictionFollowsPriorityUntilTheCauseTakesTheRoom(t *testing.T) {
 func TestClaimThatGrowsOnAFullDiskStopsItsPod(t *testing.T) {
 	onSmallMachines(t, 1, func(s *simulation, n *cluster.Node, m *smallMachines) {
 		m.foreign.Store(smallDisk / 4)
-		s.rollOut(n, "default/db", workload.Set{Kind: workload.StatefulSet, Replicas: 2, Claims: []workload.Claim{{Name: "data"}}})
+		s.rollOut(n, "default/db", workload.Set{
+			Kind:     workload.StatefulSet,
+			Replicas: 2,
+			Claims:   []workload.Claim{{Name: "data"}},
+		})
 		rows := filepath.Join(s.runs()[0].Volumes["data-db-0"], "rows")
 		time.Sleep(2 * time.Second)
 		m.foreign.Store(smallDisk)
@@ -50,9 +57,12 @@ func TestClaimThatGrowsOnAFullDiskStopsItsPod(t *testing.T) {
 		check(t, os.WriteFile(rows, make([]byte, 12<<10), 0o600)) // what the store has left of a step of its reserve
 		s.within(2*time.Second, "it is stopped", func() bool { return s.evictions() == 1 && len(s.runs()) == 1 })
 		// Nothing but the order of the writes keeps it from being placed again.
-		s.within(10*time.Millisecond, "it has left the node", func() bool { return s.pod(n, "default/db-0").Status.Node == "" })
+		s.within(10*time.Millisecond, "it has left the node", func() bool {
+			return s.pod(n, "default/db-0").Status.Node == ""
+		})
 		time.Sleep(time.Second)
-		if s.runs()[0].Name != "db-1" || s.pod(n, "default/db-0").Status.Node != "" || len(must(os.ReadFile(rows))(t)) != 12<<10 {
+		if s.runs()[0].Name != "db-1" || s.pod(n, "default/db-0").Status.Node != "" ||
+			len(must(os.ReadFile(rows))(t)) != 12<<10 {
 			t.Errorf("%s runs; db-0 has %+v", s.runs()[0].Name, s.pod(n, "default/db-0").Status)
 		}
 	})

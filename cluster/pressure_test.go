@@ -22,7 +22,8 @@ import (
 
 const smallDisk = 1 << 20
 
-// smallMachines gives each node a disk of 1 MiB with 200 inodes, on which the files of its directory count, and 1 GiB of memory.
+// smallMachines gives each node a disk of 1 MiB with 200 inodes, on which the files of its directory count, and 1 GiB
+// of memory.
 type smallMachines struct {
 	foreign atomic.Int64 // bytes of n1's disk that other programs have
 	memory  sync.Map     // by node: *atomic.Int64, in use
@@ -36,7 +37,13 @@ func (m *smallMachines) memoryOf(node string) *atomic.Int64 {
 func (m *smallMachines) configure(c *cluster.Config) {
 	name, dir := c.Name, c.Dir
 	measure := func() cluster.Room {
-		room := cluster.Room{DiskBytes: smallDisk, DiskFreeBytes: smallDisk, Inodes: 200, InodesFree: 200, MemoryBytes: 1 << 30}
+		room := cluster.Room{
+			DiskBytes:     smallDisk,
+			DiskFreeBytes: smallDisk,
+			Inodes:        200,
+			InodesFree:    200,
+			MemoryBytes:   1 << 30,
+		}
 		room.MemoryFreeBytes = room.MemoryBytes - m.memoryOf(name).Load()
 		if name == "n1" {
 			room.DiskFreeBytes -= m.foreign.Load()
@@ -102,7 +109,8 @@ func (m *smallMachines) run(ctx context.Context, r cluster.Running) (err error) 
 func onSmallMachines(t *testing.T, nodes int, test func(*simulation, *cluster.Node, *smallMachines)) {
 	t.Helper()
 	m := &smallMachines{}
-	simulate(t, cluster.LocalConfig{Nodes: nodes, Node: cluster.Config{Run: m.run}, Configure: m.configure}, func(s *simulation) { test(s, s.Node("n1"), m) })
+	simulate(t, cluster.LocalConfig{Nodes: nodes, Node: cluster.Config{Run: m.run}, Configure: m.configure},
+		func(s *simulation) { test(s, s.Node("n1"), m) })
 }
 
 func (s *simulation) evictions() (count uint64) {
@@ -120,13 +128,18 @@ func hasEvent(n *cluster.Node, reason, text string) bool {
 }
 
 func TestPodThatFillsTheDiskIsEvictedAndHeldBack(t *testing.T) {
-	for image, says := range map[string]string{"fills the disk": "of the disk", "fills the disk and fails": "of the disk", "makes files": "files"} {
+	for image, says := range map[string]string{
+		"fills the disk":           "of the disk",
+		"fills the disk and fails": "of the disk",
+		"makes files":              "files",
+	} {
 		t.Run(image, func(t *testing.T) {
 			onSmallMachines(t, 3, func(s *simulation, n *cluster.Node, _ *smallMachines) {
 				s.rollOut(n, "default/modest", workload.Set{Replicas: 3, Pod: workload.Pod{Image: "uses the disk"}})
 				must(n.Pods.Put(s.ctx, "default/hog", workload.Pod{Image: image}))(t)
 				time.Sleep(time.Minute) // it starts at once, after 10 s and after another 20 s
-				if hog := s.pod(n, "default/hog").Status; s.evictions() != 3 || hog.Evictions != 3 || !strings.Contains(hog.Message, "it waits 40s") {
+				hog := s.pod(n, "default/hog").Status
+				if s.evictions() != 3 || hog.Evictions != 3 || !strings.Contains(hog.Message, "it waits 40s") {
 					t.Errorf("%d evictions, %+v", s.evictions(), hog)
 				}
 				if !hasEvent(n, "DiskPressure", "less than") || !hasEvent(n, "", says) || len(s.runs()) != 3 {
@@ -148,7 +161,10 @@ func TestEvictionNeedsNoMajority(t *testing.T) {
 		r := s.runs()[0]
 		s.Partition(r.Status.Node)
 		check(t, os.WriteFile(filepath.Join(r.Dir, "cache"), make([]byte, smallDisk), 0o600))
-		s.within(2*time.Second, "its files are gone", func() bool { _, err := os.Stat(r.Dir); return err != nil && len(s.runs()) == 0 })
+		s.within(2*time.Second, "its files are gone", func() bool {
+			_, err := os.Stat(r.Dir)
+			return err != nil && len(s.runs()) == 0
+		})
 	})
 }
 
@@ -156,25 +172,40 @@ func TestEvictedPodOfAJobFails(t *testing.T) {
 	onSmallMachines(t, 1, func(s *simulation, n *cluster.Node, _ *smallMachines) {
 		must(n.Pods.Put(s.ctx, "default/once", workload.Pod{Image: "fills the disk", Restart: workload.Never}))(t)
 		time.Sleep(2 * failover)
-		if p := s.pod(n, "default/once").Status; p.Phase != workload.Failed || !strings.HasPrefix(p.Exit.Message, "Evicted: ") {
+		p := s.pod(n, "default/once").Status
+		if p.Phase != workload.Failed || !strings.HasPrefix(p.Exit.Message, "Evicted: ") {
 			t.Errorf("%+v", p)
 		}
 		// The files of a pod that has ended by itself go too.
-		must(n.Pods.Put(s.ctx, "default/ended", workload.Pod{Image: "fills the disk and fails", Restart: workload.Never}))(t)
+		must(n.Pods.Put(s.ctx, "default/ended", workload.Pod{
+			Image:   "fills the disk and fails",
+			Restart: workload.Never,
+		}))(t)
 		time.Sleep(2 * failover)
-		if stats := n.Stats(); stats.Room.DiskFreeBytes < smallDisk*9/10 || stats.Troubles["DiskPressure"] || s.pod(n, "default/ended").Status.Exit.Code != 1 {
+		if stats := n.Stats(); stats.Room.DiskFreeBytes < smallDisk*9/10 || stats.Troubles["DiskPressure"] ||
+			s.pod(n, "default/ended").Status.Exit.Code != 1 {
 			t.Errorf("%+v, %v", stats.Room, stats.Troubles)
 		}
 	})
 }
 
 func TestEvictionKeepsTheDataOfClaims(t *testing.T) {
-	for image, least := range map[string]int{"fills the disk": 10, "fills its claim": smallDisk / 2, "fills its claim at once": smallDisk / 2} {
+	for image, least := range map[string]int{
+		"fills the disk":          10,
+		"fills its claim":         smallDisk / 2,
+		"fills its claim at once": smallDisk / 2,
+	} {
 		onSmallMachines(t, 1, func(s *simulation, n *cluster.Node, _ *smallMachines) {
-			s.rollOut(n, "default/db", workload.Set{Kind: workload.StatefulSet, Replicas: 1, Claims: []workload.Claim{{Name: "data"}}, Pod: workload.Pod{Image: image}})
+			s.rollOut(n, "default/db", workload.Set{
+				Kind:     workload.StatefulSet,
+				Replicas: 1,
+				Claims:   []workload.Claim{{Name: "data"}},
+				Pod:      workload.Pod{Image: image},
+			})
 			dir := s.runs()[0].Volumes["data-db-0"]
 			s.within(10*time.Second, "it is evicted", func() bool { return s.evictions() == 1 && len(s.runs()) == 0 })
-			if rows := must(os.ReadFile(filepath.Join(dir, "rows")))(t); len(rows) < least || len(rows) > smallDisk*7/8 {
+			rows := must(os.ReadFile(filepath.Join(dir, "rows")))(t)
+			if len(rows) < least || len(rows) > smallDisk*7/8 {
 				t.Errorf("a pod that %s has left %d bytes", image, len(rows))
 			}
 		})
@@ -185,15 +216,20 @@ func TestNodeWithAFullDiskTakesNoPodsAndEvictsNoBystander(t *testing.T) {
 	onSmallMachines(t, 3, func(s *simulation, n *cluster.Node, m *smallMachines) {
 		s.rollOut(n, "default/before", workload.Set{Replicas: 3})
 		m.foreign.Store(smallDisk)
-		s.within(2*time.Second, "it says so", func() bool { return s.nodeStatus(n, "n1").Conditions["DiskPressure"] != "" })
+		s.within(2*time.Second, "it says so", func() bool {
+			return s.nodeStatus(n, "n1").Conditions["DiskPressure"] != ""
+		})
 		s.rollOut(n, "default/during", workload.Set{Replicas: 3})
 		time.Sleep(failover)
 		if s.runsByNode()["n1"] != 1 || s.evictions() > 0 {
 			t.Error(s.runsByNode(), s.evictions())
 		}
-		expectMetrics(t, n, `cluster_troubles{trouble="DiskPressure"} 1`, "cluster_room_disk_free_bytes ", "cluster_evictions_total 0")
+		expectMetrics(t, n, `cluster_troubles{trouble="DiskPressure"} 1`, "cluster_room_disk_free_bytes ",
+			"cluster_evictions_total 0")
 		m.foreign.Store(0)
-		s.within(failover+2*time.Second, "it is over", func() bool { return len(s.nodeStatus(n, "n1").Conditions) == 0 })
+		s.within(failover+2*time.Second, "it is over", func() bool {
+			return len(s.nodeStatus(n, "n1").Conditions) == 0
+		})
 		s.rollOut(n, "default/after", workload.Set{Replicas: 3})
 		if s.runsByNode()["n1"] != 2 {
 			t.Error(s.runsByNode())
@@ -216,10 +252,18 @@ func TestNoPodIsEvictedInVainWhileHalfOfTheRoomIsLeft(t *testing.T) {
 
 func TestPodBeyondItsRequestIsEvictedForMemory(t *testing.T) {
 	onSmallMachines(t, 1, func(s *simulation, n *cluster.Node, _ *smallMachines) {
-		must(n.Pods.Put(s.ctx, "default/large", workload.Pod{Image: "uses memory", Requests: scheduler.Resources{"memory": 600 << 20}}))(t)
-		must(n.Pods.Put(s.ctx, "default/leak", workload.Pod{Image: "leaks memory", Requests: scheduler.Resources{"memory": 100 << 20}}))(t)
+		must(n.Pods.Put(s.ctx, "default/large", workload.Pod{
+			Image:    "uses memory",
+			Requests: scheduler.Resources{"memory": 600 << 20},
+		}))(t)
+		must(n.Pods.Put(s.ctx, "default/leak", workload.Pod{
+			Image:    "leaks memory",
+			Requests: scheduler.Resources{"memory": 100 << 20},
+		}))(t)
 		time.Sleep(3 * time.Second)
-		if runs := s.runs(); len(runs) != 1 || runs[0].Name != "large" || !hasEvent(n, "MemoryPressure", "") || !hasEvent(n, "", "400 MiB of memory") {
+		runs := s.runs()
+		if len(runs) != 1 || runs[0].Name != "large" || !hasEvent(n, "MemoryPressure", "") ||
+			!hasEvent(n, "", "400 MiB of memory") {
 			t.Errorf("%d run", len(runs))
 		}
 		if why := s.pod(n, "default/leak").Status.Message; !strings.Contains(why, "memory-pressure") {
@@ -275,6 +319,9 @@ func TestNodeOffersItsDisk(t *testing.T) {
 		t.Skip("the disk is not measured")
 	}
 	onOneNode(t, cluster.Config{}, func(s *simulation, n *cluster.Node) {
-		s.rollOut(n, "default/a", workload.Set{Replicas: 1, Pod: workload.Pod{Requests: scheduler.Resources{"ephemeral-storage": 1 << 20}}})
+		s.rollOut(n, "default/a", workload.Set{
+			Replicas: 1,
+			Pod:      workload.Pod{Requests: scheduler.Resources{"ephemeral-storage": 1 << 20}},
+		})
 	})
 }

@@ -15,7 +15,12 @@ import (
 )
 
 // withProcess runs a script as a pod on one real node, and calls test once the script has reached its last command.
-func withProcess(t *testing.T, cfg cluster.Config, script string, test func(ctx context.Context, c *cluster.LocalCluster, dir string, runs func() bool)) {
+func withProcess(
+	t *testing.T,
+	cfg cluster.Config,
+	script string,
+	test func(ctx context.Context, c *cluster.LocalCluster, dir string, runs func() bool),
+) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
@@ -24,7 +29,10 @@ func withProcess(t *testing.T, cfg cluster.Config, script string, test func(ctx 
 	c := must(cluster.Local(ctx, cluster.LocalConfig{Nodes: 1, Dir: dir, Node: cfg}))(t)
 	defer c.Close()
 	file := filepath.Join(dir, "pid")
-	pod := workload.Pod{Restart: workload.Never, Command: []string{"sh", "-c", script + "; echo $$$$ >" + file + "; sleep 120; true"}}
+	pod := workload.Pod{
+		Restart: workload.Never,
+		Command: []string{"sh", "-c", script + "; echo $$$$ >" + file + "; sleep 120; true"},
+	}
 	must(c.Node("n1").Pods.Put(ctx, "default/p", pod))(t)
 	var pid []byte
 	for ; len(pid) == 0; pid, _ = os.ReadFile(file) {
@@ -39,21 +47,25 @@ func withProcess(t *testing.T, cfg cluster.Config, script string, test func(ctx 
 }
 
 func TestProcessesOfAnEmptiedDirectoryAreKilled(t *testing.T) {
-	for name, empty := range map[string]func(dir string) error{"removed": os.RemoveAll, "moved": func(dir string) error { return os.Rename(dir, dir+".old") }} {
+	for name, empty := range map[string]func(dir string) error{
+		"removed": os.RemoveAll,
+		"moved":   func(dir string) error { return os.Rename(dir, dir+".old") },
+	} {
 		t.Run(name, func(t *testing.T) {
-			withProcess(t, cluster.Config{}, "true", func(_ context.Context, c *cluster.LocalCluster, dir string, runs func() bool) {
-				check(t, c.Node("n1").Close())
-				must(c.Start("n1"))(t)
-				if !runs() {
-					t.Fatal("a pod that has its record was killed")
-				}
-				check(t, c.Node("n1").Close())
-				check(t, empty(dir))
-				must(c.Start("n1"))(t)
-				if runs() {
-					t.Error("a pod without a record runs on")
-				}
-			})
+			withProcess(t, cluster.Config{},
+				"true", func(_ context.Context, c *cluster.LocalCluster, dir string, runs func() bool) {
+					check(t, c.Node("n1").Close())
+					must(c.Start("n1"))(t)
+					if !runs() {
+						t.Fatal("a pod that has its record was killed")
+					}
+					check(t, c.Node("n1").Close())
+					check(t, empty(dir))
+					must(c.Start("n1"))(t)
+					if runs() {
+						t.Error("a pod without a record runs on")
+					}
+				})
 		})
 	}
 }
@@ -71,17 +83,22 @@ func TestProcessesAreMeasured(t *testing.T) {
 			var room atomic.Pointer[cluster.Room]
 			room.Store(&cluster.Room{})
 			cfg := cluster.Config{Tune: func(p *cluster.Parts) {
-				p.Pressure = &cluster.PressureConfig{Disk: 48 << 20, Memory: 48 << 20, Measure: func() cluster.Room { return *room.Load() }}
+				p.Pressure = &cluster.PressureConfig{
+					Disk:    48 << 20,
+					Memory:  48 << 20,
+					Measure: func() cluster.Room { return *room.Load() },
+				}
 			}}
-			withProcess(t, cfg, tc.script, func(ctx context.Context, c *cluster.LocalCluster, _ string, runs func() bool) {
-				var p workload.Pod
-				for room.Store(&tc.room); !p.Finished(); time.Sleep(10 * time.Millisecond) {
-					p = must(c.Node("n1").Pods.Get(ctx, "default/p"))(t).Value
-				}
-				if runs() || !strings.Contains(p.Status.Exit.Message, says) {
-					t.Errorf("%+v", p.Status.Exit)
-				}
-			})
+			withProcess(t, cfg, tc.script,
+				func(ctx context.Context, c *cluster.LocalCluster, _ string, runs func() bool) {
+					var p workload.Pod
+					for room.Store(&tc.room); !p.Finished(); time.Sleep(10 * time.Millisecond) {
+						p = must(c.Node("n1").Pods.Get(ctx, "default/p"))(t).Value
+					}
+					if runs() || !strings.Contains(p.Status.Exit.Message, says) {
+						t.Errorf("%+v", p.Status.Exit)
+					}
+				})
 		})
 	}
 }

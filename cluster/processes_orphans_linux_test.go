@@ -14,12 +14,19 @@ import (
 )
 
 func TestEveryContainerOfAnEmptiedDirectoryIsKilled(t *testing.T) {
-	for name, empty := range map[string]func(dir string) error{"removed": os.RemoveAll, "moved": func(dir string) error { return os.Rename(dir, dir+".old") }} {
+	for name, empty := range map[string]func(dir string) error{
+		"removed": os.RemoveAll,
+		"moved":   func(dir string) error { return os.Rename(dir, dir+".old") },
+	} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 			defer cancel()
 			dir := t.TempDir()
-			c := must(cluster.Local(ctx, cluster.LocalConfig{Nodes: 1, Dir: dir, Node: cluster.Config{Run: cluster.Processes{}.Run, Failover: time.Minute}}))(t)
+			c := must(cluster.Local(ctx, cluster.LocalConfig{
+				Nodes: 1,
+				Dir:   dir,
+				Node:  cluster.Config{Run: cluster.Processes{}.Run, Failover: time.Minute},
+			}))(t)
 			defer c.Close()
 			file := filepath.Join(dir, "pids")
 			command := []string{"sh", "-c", "echo $$$$ >>" + file + "; sleep 120; true"}
@@ -30,7 +37,8 @@ func TestEveryContainerOfAnEmptiedDirectoryIsKilled(t *testing.T) {
 			countRunning := func() (n int) {
 				pids, _ := os.ReadFile(file)
 				for _, pid := range strings.Fields(string(pids)) {
-					if stat, _ := os.ReadFile("/proc/" + pid + "/stat"); strings.Contains(string(stat), "(sh)") && !strings.Contains(string(stat), ") Z ") {
+					stat, _ := os.ReadFile("/proc/" + pid + "/stat")
+					if strings.Contains(string(stat), "(sh)") && !strings.Contains(string(stat), ") Z ") {
 						n++
 					}
 				}

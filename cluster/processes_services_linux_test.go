@@ -15,7 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/nstest"
 )
 
-// askService runs a script as a process on a node with a service my-web, whose pod answers with its name. That is POD in want.
+// askService runs a script as a process on a node with a service my-web, whose pod answers with its name. That is POD
+// in want.
 func askService(t *testing.T, configure func(*cluster.Config), script, want string) {
 	if _, err := exec.LookPath("bash"); err != nil {
 		t.Skip(err)
@@ -31,8 +32,13 @@ func askService(t *testing.T, configure func(*cluster.Config), script, want stri
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			cfg := cluster.Config{
-				Name: "n1", Dir: t.TempDir(), Listen: "127.0.0.1:0", Run: run, Failover: time.Minute, PodNetwork: cluster.PodNetwork{Mode: mode},
-				Tune: func(p *cluster.Parts) { p.Pressure = nil },
+				Name:       "n1",
+				Dir:        t.TempDir(),
+				Listen:     "127.0.0.1:0",
+				Run:        run,
+				Failover:   time.Minute,
+				PodNetwork: cluster.PodNetwork{Mode: mode},
+				Tune:       func(p *cluster.Parts) { p.Pressure = nil },
 			}
 			configure(&cfg)
 			n := must(cluster.Open(cfg))(t)
@@ -43,7 +49,10 @@ func askService(t *testing.T, configure func(*cluster.Config), script, want stri
 			must(n.Sets.Put(ctx, "a/web", webSet(1, "1")))(t)
 			must(n.Sets.Wait(ctx, "a/web"))(t)
 			check(t, n.WaitRevision(ctx, n.Store.Revision()))
-			must(n.Sets.Put(ctx, "a/ask", workload.Set{Kind: workload.Job, Pod: workload.Pod{Command: []string{"bash", "-c", script}}}))(t)
+			must(n.Sets.Put(ctx, "a/ask", workload.Set{
+				Kind: workload.Job,
+				Pod:  workload.Pod{Command: []string{"bash", "-c", script}},
+			}))(t)
 			must(n.Sets.Wait(ctx, "a/ask"))(t)
 			log := must(n.Logs(ctx, must(n.Sets.Pods(ctx, "a/ask"))(t)[0].Key(), cluster.LogOptions{}))(t)
 			defer log.Close()
@@ -71,7 +80,9 @@ func TestProcessFindsAServiceByDNS(t *testing.T) {
 			cfg.Tune = func(p *cluster.Parts) {
 				p.Pressure, p.Forward.ResolvConf, p.Forward.Upstreams = nil, "", upstream.Addrs()
 			}
-		}, `cat </dev/tcp/my-web/8080; cat </dev/tcp/my-web.a.svc.cluster.local/8080; echo; echo $(getent hosts api.corp.test)`, "PODPOD\n192.0.2.7 api.corp.test\n")
+		},
+			`cat </dev/tcp/my-web/8080; cat </dev/tcp/my-web.a.svc.cluster.local/8080; echo; echo $(getent hosts api.corp.test)`,
+			"PODPOD\n192.0.2.7 api.corp.test\n")
 	})
 }
 

@@ -56,16 +56,19 @@ func runForClients(ctx context.Context, r cluster.Running) error {
 	return err
 }
 
-// withClients runs three nodes and a pod "a/p" on n2. Clients reach only n1: "admin" may do all, "dev" write the pods of the
-// namespace a, and "viewer" read them.
+// withClients runs three nodes and a pod "a/p" on n2. Clients reach only n1: "admin" may do all, "dev" write the pods
+// of the namespace a, and "viewer" read them.
 func withClients(t *testing.T, test func(s *site, admin, dev, viewer *remote.Client)) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 		defer cancel()
 		s := &site{
-			simulation: &simulation{t: t, ctx: ctx}, dir: dir, network: memnet.New(memnet.Config{}), authority: must(certs.NewAuthority("ca", 48*time.Hour))(t),
-			nodes: map[string]*cluster.Node{},
+			simulation: &simulation{t: t, ctx: ctx},
+			dir:        dir,
+			network:    memnet.New(memnet.Config{}),
+			authority:  must(certs.NewAuthority("ca", 48*time.Hour))(t),
+			nodes:      map[string]*cluster.Node{},
 		}
 		defer time.Sleep(2 * time.Minute) // the timers of raft and memberlist run out
 		defer s.network.Close()
@@ -84,15 +87,28 @@ func withClients(t *testing.T, test func(s *site, admin, dev, viewer *remote.Cli
 		}
 		for i, name := range siteNodes {
 			s.nodes[name] = must(cluster.Open(cluster.Config{
-				Name: name, Dir: s.path(name), Listen: s.join[i], Join: s.join, BootstrapExpect: 3, TLS: tlsOf(name), Run: runForClients,
-				Network: s.network.Host(name),
-				Tune:    func(p *cluster.Parts) { p.Proxy, p.DNS, p.Pressure, p.Store.Permissions = nil, nil, nil, permissions },
+				Name:            name,
+				Dir:             s.path(name),
+				Listen:          s.join[i],
+				Join:            s.join,
+				BootstrapExpect: 3,
+				TLS:             tlsOf(name),
+				Run:             runForClients,
+				Network:         s.network.Host(name),
+				Tune: func(p *cluster.Parts) {
+					p.Proxy, p.DNS, p.Pressure, p.Store.Permissions = nil, nil, nil, permissions
+				},
 			}))(t)
 			defer s.nodes[name].Close()
 		}
 		var clients []*remote.Client
 		for _, name := range []string{"admin", "dev", "viewer"} {
-			c := must(remote.Open(client.Config{Servers: s.join[:1], OnlyServers: true, TLS: tlsOf(name), Network: s.network.Host("outside")}))(t)
+			c := must(remote.Open(client.Config{
+				Servers:     s.join[:1],
+				OnlyServers: true,
+				TLS:         tlsOf(name),
+				Network:     s.network.Host("outside"),
+			}))(t)
 			defer c.Close()
 			clients = append(clients, c)
 		}
@@ -120,15 +136,29 @@ func TestClientExecsAttachesAndDials(t *testing.T) {
 		t, ctx := s.t, s.ctx
 		var stdout, stderr strings.Builder
 		input := strings.Repeat("0123456789", 20_000)
-		err := dev.Exec(ctx, "a/p", state.ExecOptions{Command: []string{"cat"}, Stdin: strings.NewReader(input), Stdout: &stdout, Stderr: &stderr})
-		if exit, _ := errors.AsType[*state.ExitError](err); exit == nil || exit.Code != 3 || stdout.String() != input || stderr.String() != "n2" {
+		err := dev.Exec(ctx, "a/p", state.ExecOptions{
+			Command: []string{"cat"},
+			Stdin:   strings.NewReader(input),
+			Stdout:  &stdout,
+			Stderr:  &stderr,
+		})
+		exit, _ := errors.AsType[*state.ExitError](err)
+		if exit == nil || exit.Code != 3 || stdout.String() != input || stderr.String() != "n2" {
 			t.Errorf("%v, %d bytes, %q", err, stdout.Len(), &stderr)
 		}
-		for name, exec := range map[string]func(context.Context, string, state.ExecOptions) error{"a client": dev.Exec, "a node": s.nodes["n3"].Exec} {
+		for name, exec := range map[string]func(context.Context, string, state.ExecOptions) error{
+			"a client": dev.Exec,
+			"a node":   s.nodes["n3"].Exec,
+		} {
 			stdout.Reset()
 			sizes := make(chan workload.TerminalSize, 1)
 			sizes <- workload.TerminalSize{Width: 80, Height: 24}
-			err := exec(ctx, "a/p", state.ExecOptions{TTY: true, Resize: sizes, Stdin: strings.NewReader("typed "), Stdout: &stdout})
+			err := exec(ctx, "a/p", state.ExecOptions{
+				TTY:    true,
+				Resize: sizes,
+				Stdin:  strings.NewReader("typed "),
+				Stdout: &stdout,
+			})
 			if err != nil || stdout.String() != "typed true {80 24}" {
 				t.Errorf("%s attaches: %v, %q", name, err, &stdout)
 			}
@@ -149,7 +179,11 @@ func TestClientExecsAttachesAndDials(t *testing.T) {
 
 		must(admin.Pods.Put(ctx, "a/pending", workload.Pod{Gates: []string{"never"}}))(t)
 		hang := state.ExecOptions{Command: []string{"hang"}}
-		for key, want := range map[string]error{"a/none": raftstore.ErrNotFound, "a/pending": state.ErrNotRunning, "b/p": raftstore.ErrDenied} {
+		for key, want := range map[string]error{
+			"a/none":    raftstore.ErrNotFound,
+			"a/pending": state.ErrNotRunning,
+			"b/p":       raftstore.ErrDenied,
+		} {
 			expectError(t, "exec in "+key, dev.Exec(ctx, key, hang), want)
 			_, err := dev.DialPod(ctx, key, 8080)
 			expectError(t, "dialing "+key, err, want)
@@ -193,28 +227,36 @@ func TestClientOperatesTheCluster(t *testing.T) {
 		check(t, viewer.WaitRevision(ctx, written))
 		short, cancel := context.WithTimeout(ctx, 20*time.Second) // longer than a server may be silent
 		defer cancel()
-		expectError(t, "a revision that does not come", viewer.WaitRevision(short, written+1000), context.DeadlineExceeded)
+		expectError(t, "a revision that does not come",
+			viewer.WaitRevision(short, written+1000), context.DeadlineExceeded)
 		must(admin.Sets.Put(ctx, "a/job", workload.Set{Kind: workload.Job, Paused: true}))(t)
 		check(t, admin.Sets.Cancel(ctx, "a/job"))
 		if status, _ := admin.Sets.Wait(ctx, "a/job"); !status.Cancelled {
 			t.Errorf("%+v", status)
 		}
 
-		must(admin.Budgets.Put(ctx, "a/all", workload.Budget{Selector: must(clusterparts.ParseSelector("!none"))(t), MinAvailable: 1}))(t)
+		must(admin.Budgets.Put(ctx, "a/all", workload.Budget{
+			Selector:     must(clusterparts.ParseSelector("!none"))(t),
+			MinAvailable: 1,
+		}))(t)
 		short, cancel = context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
-		if err := admin.Drain(short, "n2"); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "a/all") {
+		if err := admin.Drain(short, "n2"); !errors.Is(err, context.DeadlineExceeded) ||
+			!strings.Contains(err.Error(), "a/all") {
 			t.Error(err)
 		}
 		check(t, admin.Uncordon(ctx, "n2"))
 		must(admin.Budgets.Delete(ctx, "a/all"))(t)
 		check(t, errors.Join(admin.Uncordon(ctx, "n3"), admin.Drain(ctx, "n2"), s.nodes["n2"].Close()))
-		s.within(5*time.Minute, "n2 is lost", func() bool { return s.nodeStatus(s.nodes["n1"], "n2").State == cluster.Lost })
+		s.within(5*time.Minute, "n2 is lost", func() bool {
+			return s.nodeStatus(s.nodes["n1"], "n2").State == cluster.Lost
+		})
 		check(t, admin.Forget(ctx, "n2"))
 		if s.pod(s.nodes["n1"], "a/p").Status.Node != "n3" || len(s.nodes["n1"].Store.Peers()) != 2 {
 			t.Error(s.pod(s.nodes["n1"], "a/p").Status, s.nodes["n1"].Store.Peers())
 		}
-		if events := must(admin.Events(ctx))(t); !slices.ContainsFunc(events, func(e state.Event) bool { return strings.Contains(e.Object, "a/p") }) {
+		events := must(admin.Events(ctx))(t)
+		if !slices.ContainsFunc(events, func(e state.Event) bool { return strings.Contains(e.Object, "a/p") }) {
 			t.Error(events)
 		}
 	})
@@ -224,12 +266,18 @@ func TestRunbookRestoreWithSecrets(t *testing.T) {
 	for name, c := range map[string]struct {
 		keysLost []string
 		readable bool
-	}{"the same machines": {nil, true}, "one key is kept": {[]string{"n1", "n3"}, true}, "no key is kept": {siteNodes, false}} {
+	}{
+		"the same machines": {nil, true},
+		"one key is kept":   {[]string{"n1", "n3"}, true},
+		"no key is kept":    {siteNodes, false},
+	} {
 		t.Run(name, func(t *testing.T) {
 			atSite(t, func(s *site) {
 				t := s.t
 				put := func() {
-					must(s.nodes["n1"].Secrets.Put(s.ctx, "default/db", cluster.Secret{Data: map[string][]byte{"password": []byte(password)}}))(t)
+					must(s.nodes["n1"].Secrets.Put(s.ctx, "default/db", cluster.Secret{
+						Data: map[string][]byte{"password": []byte(password)},
+					}))(t)
 				}
 				put()
 				backup := s.backUp()

@@ -35,7 +35,11 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 		network := memnet.New(memnet.Config{})
 		defer time.Sleep(2 * time.Minute) // the timers of raft and memberlist run out
 		defer network.Close()
-		s := &site{simulation: &simulation{t: t, ctx: ctx}, dir: dir, authority: must(certs.NewAuthority("ca", 48*time.Hour))(t)}
+		s := &site{
+			simulation: &simulation{t: t, ctx: ctx},
+			dir:        dir,
+			authority:  must(certs.NewAuthority("ca", 48*time.Hour))(t),
+		}
 		tlsOf := func(name string) *tls.Config {
 			s.certify(name, 24*time.Hour)
 			return must(raftstore.LoadTLS(s.path(name+".crt"), s.path(name+".key"), s.path("ca.crt"), nil))(t)
@@ -60,16 +64,29 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 		nodes := map[string]*cluster.Node{}
 		for _, name := range []string{"n1", "n2"} {
 			nodes[name] = must(cluster.Open(cluster.Config{
-				Name: name, Dir: s.path(name), Listen: addrOf(name), Join: []string{addrOf("n1"), addrOf("n2")}, BootstrapExpect: 2,
-				TLS: tlsOf(name), Run: run, Network: network.Host(name),
-				Tune: func(p *cluster.Parts) { p.Proxy, p.DNS, p.Pressure, p.Store.Permissions = nil, nil, nil, permissions },
+				Name:            name,
+				Dir:             s.path(name),
+				Listen:          addrOf(name),
+				Join:            []string{addrOf("n1"), addrOf("n2")},
+				BootstrapExpect: 2,
+				TLS:             tlsOf(name),
+				Run:             run,
+				Network:         network.Host(name),
+				Tune: func(p *cluster.Parts) {
+					p.Proxy, p.DNS, p.Pressure, p.Store.Permissions = nil, nil, nil, permissions
+				},
 			}))(t)
 			defer nodes[name].Close()
 		}
 		n := nodes["n1"]
 		check(t, errors.Join(n.WaitReady(ctx), nodes["n2"].WaitReady(ctx), n.Cordon(ctx, "n1")))
 		outside, toolTLS := network.Host("outside"), tlsOf("tool")
-		c := must(remote.Open(client.Config{Servers: []string{addrOf("n1")}, OnlyServers: true, TLS: toolTLS, Network: outside}))(t)
+		c := must(remote.Open(client.Config{
+			Servers:     []string{addrOf("n1")},
+			OnlyServers: true,
+			TLS:         toolTLS,
+			Network:     outside,
+		}))(t)
 		defer c.Close()
 		network.Cut("outside", "n2")
 		expect := func(what string, err, want error) {
@@ -105,29 +122,39 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 			t.Errorf("a negative Tail: %v", err)
 		}
 
-		ci := must(remote.Open(client.Config{Servers: []string{addrOf("n1")}, OnlyServers: true, TLS: tlsOf("ci"), Network: outside}))(t)
+		ci := must(remote.Open(client.Config{
+			Servers:     []string{addrOf("n1")},
+			OnlyServers: true,
+			TLS:         tlsOf("ci"),
+			Network:     outside,
+		}))(t)
 		defer ci.Close()
 		_, _, err = ci.Apply(ctx, []byte(`{"apiVersion": "batch/v1", "kind": "Job", "metadata": {"namespace": "ci", "name": "build"},
 			"spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}}}`))
 		check(t, err)
 		must(ci.Manifests.Wait(ctx, "Job/ci/build"))(t)
-		check(t, must(ci.Logs(ctx, must(ci.Manifests.Pods(ctx, "Job/ci/build"))(t)[0].Key(), state.LogOptions{}))(t).Close())
+		check(t, must(ci.Logs(ctx, must(ci.Manifests.Pods(ctx, "Job/ci/build"))(t)[0].Key(), state.LogOptions{}))(t).
+			Close())
 
 		// The node checks that itself, also if the client calls itself a node.
 		ask := func(q relay.LogQuery) error {
-			conn := must(peer.AskAsClient(ctx, must(outside.DialContext(ctx, "tcp", addrOf("n1")))(t), toolTLS, relay.Logs, q))(t)
+			conn := must(peer.AskAsClient(ctx, must(outside.DialContext(ctx, "tcp", addrOf("n1")))(t), toolTLS,
+				relay.Logs, q))(t)
 			defer conn.Close()
 			_, err := relay.Receive(ctx, conn, func() {})
 			return err
 		}
-		expect("past the client's check", ask(relay.LogQuery{Cluster: c.Store.Stats().Cluster, Pod: "b/secret"}), raftstore.ErrDenied)
+		expect("past the client's check",
+			ask(relay.LogQuery{Cluster: c.Store.Stats().Cluster, Pod: "b/secret"}), raftstore.ErrDenied)
 		expect("for another cluster", ask(relay.LogQuery{Cluster: "other", Pod: "a/p"}), raftstore.ErrCluster)
-		_, err = peer.AskAsClient(ctx, must(outside.DialContext(ctx, "tcp", addrOf("n1")))(t), toolTLS, "later", json.RawMessage("{}"))
+		_, err = peer.AskAsClient(ctx, must(outside.DialContext(ctx, "tcp", addrOf("n1")))(t), toolTLS,
+			"later", json.RawMessage("{}"))
 		expect("an unknown request", err, peer.ErrUnknownRequest)
 		port := must(peer.Listen(outside, outside.Addr().String()+":7000", nil))(t)
 		defer port.Close()
 		asNode := peer.Endpoint{Port: port, Cluster: "cluster", Node: "tool", TLS: toolTLS, DialTimeout: time.Second}
-		if _, err := asNode.Dial(ctx, "n1", netip.MustParseAddrPort(addrOf("n1")), podlog.Request, podlog.Query{Pod: "b/secret"}); err == nil {
+		if _, err := asNode.Dial(ctx, "n1", netip.MustParseAddrPort(addrOf("n1")), podlog.Request,
+			podlog.Query{Pod: "b/secret"}); err == nil {
 			t.Error("a client's certificate passes for a node's")
 		}
 

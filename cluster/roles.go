@@ -11,16 +11,16 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 )
 
-// Demote makes a server ready to be a worker, and closes it. It is [Node.Shutdown], after which the server gives up its vote and its
-// credentials, and removes its replica and its keys from Dir. Then open it with a worker's token for its Name: it keeps its row, its
-// claims, and the pods that outlive its process. The other way needs no call: Shutdown a worker, and open it with a server's token,
-// or with Config.TLS and no token if the servers have that.
+// Demote makes a server ready to be a worker, and closes it. It is [Node.Shutdown], after which the server gives up its
+// vote and its credentials, and removes its replica and its keys from Dir. Then open it with a worker's token for its
+// Name: it keeps its row, its claims, and the pods that outlive its process. The other way needs no call: Shutdown a
+// worker, and open it with a server's token, or with Config.TLS and no token if the servers have that.
 //
-// The machine has seen all Secrets and the key of the authority. If it is trusted less from now on, rotate both. A certificate
-// for Config.TLS stays good for a server until you withdraw it.
+// The machine has seen all Secrets and the key of the authority. If it is trusted less from now on, rotate both. A
+// certificate for Config.TLS stays good for a server until you withdraw it.
 //
-// Errors: [ErrNoStore] on a worker, state.ErrNoAuthority, raftstore.ErrVersion while a server knows no workers, and [ErrNodeInUse] for
-// the only server, after which the node runs on; otherwise those of Shutdown and [Node.Leave].
+// Errors: [ErrNoStore] on a worker, state.ErrNoAuthority, raftstore.ErrVersion while a server knows no workers, and
+// [ErrNodeInUse] for the only server, after which the node runs on; otherwise those of Shutdown and [Node.Leave].
 func (n *Node) Demote(ctx context.Context) error { return n.wiring.demote(ctx) }
 
 func (w *wiring) demote(ctx context.Context) error {

@@ -11,7 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// startLoad connects to an address from a node every 2 ms. stop returns how many connections there were, and the failures.
+// startLoad connects to an address from a node every 2 ms. stop returns how many connections there were, and the
+// failures.
 func (s *simulation) startLoad(from *cluster.Node, address string) (stop func() (int, []error)) {
 	ctx, cancel := context.WithCancel(s.ctx)
 	var wg sync.WaitGroup
@@ -32,8 +33,8 @@ func (s *simulation) startLoad(from *cluster.Node, address string) (stop func() 
 	return func() (int, []error) { cancel(); wg.Wait(); return total, failures }
 }
 
-// The client's node hears of each change late, so a pod that stopped as soon as its own node knew would still be dialled. The
-// Dialer would hide that by trying another endpoint, so retries count as failures.
+// The client's node hears of each change late, so a pod that stopped as soon as its own node knew would still be
+// dialled. The Dialer would hide that by trying another endpoint, so retries count as failures.
 func TestRollingUpdateLosesNoRequest(t *testing.T) {
 	cfg := cluster.LocalConfig{Nodes: 4, Configure: func(c *cluster.Config) {
 		if c.Name == "n4" {

@@ -29,7 +29,8 @@ import (
 
 // These tests follow the runbooks of docs/operations/runbooks.md step by step. Change both together.
 
-// site is three machines with real directories and the Config of docs/cluster.md, in virtual time. Pods outlive their node process.
+// site is three machines with real directories and the Config of docs/cluster.md, in virtual time. Pods outlive their
+// node process.
 type site struct {
 	*simulation // without a LocalCluster
 	dir         string
@@ -56,8 +57,13 @@ func atSite(t *testing.T, test func(*site)) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		s := &site{
-			simulation: &simulation{t: t, ctx: ctx}, dir: dir, network: memnet.New(memnet.Config{}), authority: must(certs.NewAuthority("ca", 48*time.Hour))(t),
-			machines: map[string]*memnet.Host{}, nodes: map[string]*cluster.Node{}, alive: map[string]netip.Addr{},
+			simulation: &simulation{t: t, ctx: ctx},
+			dir:        dir,
+			network:    memnet.New(memnet.Config{}),
+			authority:  must(certs.NewAuthority("ca", 48*time.Hour))(t),
+			machines:   map[string]*memnet.Host{},
+			nodes:      map[string]*cluster.Node{},
+			alive:      map[string]netip.Addr{},
 		}
 		defer func() {
 			for _, n := range s.nodes {
@@ -73,7 +79,11 @@ func atSite(t *testing.T, test func(*site)) {
 		}
 		s.open(siteNodes...)
 		s.rollOut(s.nodes["n1"], "default/web", webSet(3, "1"))
-		s.rollOut(s.nodes["n1"], "default/db", workload.Set{Kind: workload.StatefulSet, Replicas: 3, Claims: []workload.Claim{{Name: "data"}}})
+		s.rollOut(s.nodes["n1"], "default/db", workload.Set{
+			Kind:     workload.StatefulSet,
+			Replicas: 3,
+			Claims:   []workload.Claim{{Name: "data"}},
+		})
 		time.Sleep(time.Second)
 		test(s)
 	})
@@ -95,10 +105,17 @@ func (s *site) open(names ...string) {
 	s.t.Helper()
 	for _, name := range names {
 		s.nodes[name] = must(cluster.Open(cluster.Config{
-			Name: name, Dir: s.path(name), Listen: s.machines[name].Addr().String() + ":7000", Join: s.join, BootstrapExpect: 3,
-			TLS: must(raftstore.LoadTLS(s.path(name+".crt"), s.path(name+".key"), s.path("ca.crt"), nil))(s.t), Run: s.run, Network: s.machines[name],
-			Probe: func(context.Context, cluster.Running) error { return nil },
-			Tune:  func(p *cluster.Parts) { p.Proxy, p.DNS, p.Pressure = nil, nil, nil },
+			Name:            name,
+			Dir:             s.path(name),
+			Listen:          s.machines[name].Addr().String() + ":7000",
+			Join:            s.join,
+			BootstrapExpect: 3,
+			TLS: must(raftstore.LoadTLS(s.path(name+".crt"), s.path(name+".key"), s.path("ca.crt"),
+				nil))(s.t),
+			Run:     s.run,
+			Network: s.machines[name],
+			Probe:   func(context.Context, cluster.Running) error { return nil },
+			Tune:    func(p *cluster.Parts) { p.Proxy, p.DNS, p.Pressure = nil, nil, nil },
 		}))(s.t)
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, 4*siteFailover)
@@ -115,7 +132,8 @@ func (s *site) run(ctx context.Context, r cluster.Running) error {
 		s.alive[id] = r.Status.Addrs[0]
 		s.created++
 		for _, dir := range r.Volumes {
-			if old, _ := os.ReadFile(filepath.Join(dir, "rows")); os.WriteFile(filepath.Join(dir, "rows"), append(old, '+'), 0o600) != nil {
+			old, _ := os.ReadFile(filepath.Join(dir, "rows"))
+			if os.WriteFile(filepath.Join(dir, "rows"), append(old, '+'), 0o600) != nil {
 				s.t.Error("the claim cannot be written")
 			}
 		}
@@ -181,7 +199,8 @@ func (s *site) expectServing(pods int) (created int) {
 		s.podsMu.Unlock()
 		for row := range s.nodes["n1"].Pods.All(s.ctx) {
 			p := row.Value
-			if addr, runs := alive[p.Status.Node+"/"+p.Name]; runs && p.Status.Ready && addr == s.machines[p.Status.Node].Addr() && addr == p.Status.Addrs[0] {
+			addr, runs := alive[p.Status.Node+"/"+p.Name]
+			if runs && p.Status.Ready && addr == s.machines[p.Status.Node].Addr() && addr == p.Status.Addrs[0] {
 				ready++
 			}
 			state = append(state, fmt.Sprintln(p.Name, p.Status.Node, p.Status.Addrs, p.Status.Ready, p.Status.Message))
@@ -215,14 +234,19 @@ func (s *site) restore(backup *bytes.Buffer) {
 func TestRunbookBackupAndRestore(t *testing.T) {
 	atSite(t, func(s *site) {
 		backup := s.backUp()
-		s.rollOut(s.nodes["n1"], "default/later", workload.Set{Kind: workload.StatefulSet, Replicas: 1, Claims: []workload.Claim{{Name: "data"}}})
+		s.rollOut(s.nodes["n1"], "default/later", workload.Set{
+			Kind:     workload.StatefulSet,
+			Replicas: 1,
+			Claims:   []workload.Claim{{Name: "data"}},
+		})
 		later := s.pod(s.nodes["n1"], "default/later-0").Status
 		s.restore(backup)
 		if created := s.expectServing(6); created != 7 {
 			t.Errorf("%d pods were started; those of the backup were to run on", created)
 		}
 		stray := func(e cluster.Event) bool { return strings.Contains(e.Message, "belongs to no claim") }
-		if _, err := os.Stat(s.claimDir(later.Node, "default/later-0")); err != nil || !slices.ContainsFunc(s.nodes[later.Node].Events(), stray) {
+		_, err := os.Stat(s.claimDir(later.Node, "default/later-0"))
+		if err != nil || !slices.ContainsFunc(s.nodes[later.Node].Events(), stray) {
 			t.Errorf("the claim that the backup lacks is not kept with a warning: %v", err)
 		}
 		s.rollOut(s.nodes["n3"], "default/web", webSet(3, "2"))
@@ -294,7 +318,9 @@ func TestRunbookEmptiedDirectory(t *testing.T) {
 		s.expectServing(5)
 		time.Sleep(siteFailover)
 		named := func(e cluster.Event) bool { return e.Warning && strings.Contains(e.Message, "has lost its data") }
-		if p := s.pod(s.nodes["n1"], db); p.Status.Ready || !strings.Contains(p.Status.Message, s.claimDir("n3", db)) || !slices.ContainsFunc(s.nodes["n1"].Events(), named) {
+		p := s.pod(s.nodes["n1"], db)
+		if p.Status.Ready || !strings.Contains(p.Status.Message, s.claimDir("n3", db)) ||
+			!slices.ContainsFunc(s.nodes["n1"].Events(), named) {
 			t.Fatalf("the pod without its data has %+v", p.Status)
 		}
 		check(t, errors.Join(os.MkdirAll(s.path("n3", "claims"), 0o755), os.Rename(saved, s.claimDir("n3", db))))
@@ -312,14 +338,22 @@ func TestRunbookEmptiedDirectory(t *testing.T) {
 	})
 }
 
-// The claims of earlier versions do not say that they have a directory, as when their backup is restored on new machines.
+// The claims of earlier versions do not say that they have a directory, as when their backup is restored on new
+// machines.
 func TestLostClaimOfAnEarlierVersionIsNotHandedOutEmpty(t *testing.T) {
 	onOneNode(t, cluster.Config{}, func(s *simulation, n *cluster.Node) {
-		s.rollOut(n, "default/db", workload.Set{Kind: workload.StatefulSet, Replicas: 1, Claims: []workload.Claim{{Name: "data"}}})
+		s.rollOut(n, "default/db", workload.Set{
+			Kind:     workload.StatefulSet,
+			Replicas: 1,
+			Claims:   []workload.Claim{{Name: "data"}},
+		})
 		time.Sleep(time.Second)
 		dir, claims := s.runs()[0].Volumes["data-db-0"], table.New[workload.Claim](n.Store, schema.Claims)
 		check(t, os.Remove(dir))
-		must(claims.Update(s.ctx, "default/data-db-0", func(c *workload.Claim) error { c.Status.Provisioned = false; return nil }))(t)
+		must(claims.Update(s.ctx, "default/data-db-0", func(c *workload.Claim) error {
+			c.Status.Provisioned = false
+			return nil
+		}))(t)
 		must(n.Pods.Evict(s.ctx, "default/db-0", "its node was lost"))(t)
 		time.Sleep(failover)
 		if p := s.pod(n, "default/db-0").Status; p.Ready || !strings.Contains(p.Message, "has lost its data") {
@@ -369,7 +403,8 @@ func TestPodsKeepASecondAddressThatTheMachineStillHas(t *testing.T) {
 			check(t, s.Node("n1").Shutdown(s.ctx))
 			s.restart("n1")
 			time.Sleep(failover)
-			if now := s.pod(s.Node("n1"), "default/a-0").Status; len(now.Addrs) != 2 || (now.Placement == before.Placement) != stillHas {
+			now := s.pod(s.Node("n1"), "default/a-0").Status
+			if len(now.Addrs) != 2 || (now.Placement == before.Placement) != stillHas {
 				t.Errorf("the machine has the address: %v; the pod went from %+v to %+v", stillHas, before, now)
 			}
 		})
@@ -404,19 +439,23 @@ func TestRunbookRestartRebootAndRemoval(t *testing.T) {
 func TestRunbookExpiredCertificates(t *testing.T) {
 	atSite(t, func(s *site) {
 		n := s.nodes["n1"]
-		expectMetrics(t, n, `cluster_sets_wanted{set="default/web"} 3`, `cluster_sets_ready{set="default/db"} 3`, `cluster_troubles{trouble="CertificateInvalid"} 0`)
+		expectMetrics(t, n, `cluster_sets_wanted{set="default/web"} 3`, `cluster_sets_ready{set="default/db"} 3`,
+			`cluster_troubles{trouble="CertificateInvalid"} 0`)
 		for _, name := range siteNodes {
 			s.certify(name, time.Minute)
 		}
 		time.Sleep(20 * time.Second)
-		if status, _ := askNode(n, "/readyz"); status != http.StatusOK || s.nodeStatus(n, "n2").Warnings["CertificateExpiring"] == "" {
+		status, _ := askNode(n, "/readyz")
+		if status != http.StatusOK || s.nodeStatus(n, "n2").Warnings["CertificateExpiring"] == "" {
 			t.Errorf("before the expiry: %d, %v", status, s.nodeStatus(n, "n2").Warnings)
 		}
 		time.Sleep(time.Minute)
-		if status, why := askNode(n, "/readyz"); status == http.StatusOK || !strings.Contains(why, "expired") || !n.Stats().CertificateExpiry.Before(time.Now()) {
+		if status, why := askNode(n, "/readyz"); status == http.StatusOK || !strings.Contains(why, "expired") ||
+			!n.Stats().CertificateExpiry.Before(time.Now()) {
 			t.Errorf("after the expiry: %d, %s", status, why)
 		}
-		expectMetrics(t, n, `cluster_troubles{trouble="CertificateInvalid"} 1`, "cluster_certificate_expiry_timestamp_seconds ")
+		expectMetrics(t, n, `cluster_troubles{trouble="CertificateInvalid"} 1`,
+			"cluster_certificate_expiry_timestamp_seconds ")
 		s.network.Partition([]string{"n1"}, []string{"n2"}) // the connections that were open are gone
 		time.Sleep(siteFailover)
 		s.network.Heal()
@@ -425,7 +464,10 @@ func TestRunbookExpiredCertificates(t *testing.T) {
 			s.certify(name, time.Hour)
 		}
 		s.within(4*siteFailover, "all are ready", func() bool {
-			return !slices.ContainsFunc(siteNodes, func(name string) bool { status, _ := askNode(s.nodes[name], "/readyz"); return status != http.StatusOK })
+			return !slices.ContainsFunc(siteNodes, func(name string) bool {
+				status, _ := askNode(s.nodes[name], "/readyz")
+				return status != http.StatusOK
+			})
 		})
 		s.expectServing(6)
 		if len(s.nodeStatus(n, "n2").Warnings) > 0 {

@@ -20,8 +20,8 @@ import (
 func TestLargeRolloutTakesSixWritesAPod(t *testing.T) {
 	nodes := min(max(scale.N(2), 3), 100)
 	pods := min(max(scale.N(200), 300), 10_000)
-	// Every node is a full replica in this one process. To fit in memory, the stores keep little history, only the voters track
-	// endpoints and policies, and the others have their logs on the real disk.
+	// Every node is a full replica in this one process. To fit in memory, the stores keep little history, only the
+	// voters track endpoints and policies, and the others have their logs on the real disk.
 	dir := t.TempDir()
 	slimNode := func(cfg *cluster.Config) {
 		isWorker := cfg.Learner
@@ -32,14 +32,19 @@ func TestLargeRolloutTakesSixWritesAPod(t *testing.T) {
 			}
 		}
 	}
-	simulate(t, cluster.LocalConfig{Nodes: nodes, Node: cluster.Config{Failover: 30 * time.Second}, Configure: slimNode}, func(s *simulation) {
+	simulate(t, cluster.LocalConfig{
+		Nodes:     nodes,
+		Node:      cluster.Config{Failover: 30 * time.Second},
+		Configure: slimNode,
+	}, func(s *simulation) {
 		n := s.Node("n1")
 		must(n.Services.Put(s.ctx, "default/web", webService()))(t)
 		s.rollOut(n, "default/web", webSet(pods, "1"))
 		from, began := n.Store.Revision(), time.Now()
 		var seen atomic.Int64
 		go func() { // it ends with the store
-			for batch, err := range n.Store.History(s.ctx, raftstore.Range{Prefix: n.Pods.Prefix(), KeysOnly: true}, from+1) {
+			for batch, err := range n.Store.History(s.ctx, raftstore.Range{Prefix: n.Pods.Prefix(), KeysOnly: true},
+				from+1) {
 				seen.Add(int64(len(batch.Changes)))
 				if errors.As(err, new(*raftstore.CompactedError)) {
 					t.Error(err)
@@ -51,7 +56,8 @@ func TestLargeRolloutTakesSixWritesAPod(t *testing.T) {
 		synctest.Wait()
 		to, versions := n.Store.Revision(), int(seen.Load())
 		writes := float64(to-from) / float64(pods)
-		t.Logf("%d pods on %d nodes in %v: %.2f transactions and %.2f versions of its row a pod", pods, nodes, time.Since(began), writes, float64(versions)/float64(pods))
+		t.Logf("%d pods on %d nodes in %v: %.2f transactions and %.2f versions of its row a pod",
+			pods, nodes, time.Since(began), writes, float64(versions)/float64(pods))
 		if writes > 6 || versions > 6*pods || versions < 2*pods { // at least a deletion and a creation
 			t.Errorf("want at most 6 transactions a pod, and 2 to 6 versions")
 		}
@@ -68,18 +74,24 @@ func TestIdleSetIsLookedAfterAgain(t *testing.T) {
 		s.rollOut(n, "default/web", webSet(3, "1"))
 		time.Sleep(time.Minute)
 		key := s.runs()[0].Key()
-		rev := must(n.Pods.Update(s.ctx, key, func(p *workload.Pod) error { p.Annotations = map[string]string{"a": "b"}; return nil }))(t)
+		rev := must(n.Pods.Update(s.ctx, key, func(p *workload.Pod) error {
+			p.Annotations = map[string]string{"a": "b"}
+			return nil
+		}))(t)
 		time.Sleep(time.Minute)
-		if status := must(workload.Statuses(n.Store).Get(s.ctx, n.Sets.Prefix()+"default/web"))(t); status.Revision > rev {
+		status := must(workload.Statuses(n.Store).Get(s.ctx, n.Sets.Prefix()+"default/web"))(t)
+		if status.Revision > rev {
 			t.Errorf("its status was written: %+v", status)
 		}
 		must(n.Pods.Delete(s.ctx, key))(t)
-		s.within(time.Second, "the pod is replaced", func() bool { return s.startsByPod()[key] == 2 || len(s.startsByPod()) == 4 })
+		s.within(time.Second, "the pod is replaced", func() bool {
+			return s.startsByPod()[key] == 2 || len(s.startsByPod()) == 4
+		})
 	})
 }
 
-// BenchmarkChangeOneSet scales one set up and down among many sets, and in a set with many pods. Nothing is scheduled, so it
-// measures the store, the caches and the controllers.
+// BenchmarkChangeOneSet scales one set up and down among many sets, and in a set with many pods. Nothing is scheduled,
+// so it measures the store, the caches and the controllers.
 func BenchmarkChangeOneSet(b *testing.B) {
 	for _, size := range []struct{ sets, pods int }{{1, 10}, {10_000, 1}, {1, 10_000}} {
 		b.Run(fmt.Sprintf("sets=%d/pods=%d", size.sets, size.pods), func(b *testing.B) {

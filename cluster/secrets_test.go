@@ -40,7 +40,8 @@ metadata: {name: db, annotations: {kubectl.kubernetes.io/last-applied-configurat
 				t.Errorf("%s has the value: %s", kv.Key, kv.Value)
 			}
 		}
-		if text := fmt.Sprintf("%+v %#[1]v", must(n.Secrets.Get(s.ctx, "default/db"))(t)); strings.Contains(text, "password") {
+		text := fmt.Sprintf("%+v %#[1]v", must(n.Secrets.Get(s.ctx, "default/db"))(t))
+		if strings.Contains(text, "password") {
 			t.Errorf("it is printed as %s", text)
 		}
 		check(t, s.Node("n3").Shutdown(s.ctx))
@@ -61,8 +62,11 @@ metadata: {name: db, annotations: {kubectl.kubernetes.io/last-applied-configurat
 		}
 
 		client := state.NewTables(state.Config{Store: n.Store})
-		must(client.Secrets.Put(s.ctx, "default/db", cluster.Secret{Data: map[string][]byte{"password": []byte(password)}}))(t)
-		if _, err := client.Secrets.Get(s.ctx, "default/db"); !errors.Is(err, state.ErrSecretLocked) || !s.readsPassword(n) {
+		must(client.Secrets.Put(s.ctx, "default/db", cluster.Secret{
+			Data: map[string][]byte{"password": []byte(password)},
+		}))(t)
+		if _, err := client.Secrets.Get(s.ctx, "default/db"); !errors.Is(err, state.ErrSecretLocked) ||
+			!s.readsPassword(n) {
 			t.Errorf("a program without a key reads %v, and a node must read what it has written", err)
 		}
 		sealed := must(n.Store.Get(s.ctx, n.Secrets.Prefix()+"default/db"))(t).Value
@@ -70,7 +74,9 @@ metadata: {name: db, annotations: {kubectl.kubernetes.io/last-applied-configurat
 		if _, err := n.Secrets.Get(s.ctx, "other/db"); err == nil {
 			t.Error("a row that is copied to another namespace opens")
 		}
-		if _, _, err = n.Apply(s.ctx, []byte(`{apiVersion: v1, kind: Secret, metadata: {name: a}, data: {a: horse!, b: [horse]}}`)); err == nil ||
+		_, _, err = n.Apply(s.ctx,
+			[]byte(`{apiVersion: v1, kind: Secret, metadata: {name: a}, data: {a: horse!, b: [horse]}}`))
+		if err == nil ||
 			strings.Contains(err.Error(), "horse") {
 			t.Errorf("invalid values give %v", err)
 		}
@@ -81,21 +87,33 @@ func TestPodsWaitForTheirConfigurationAndFollowIt(t *testing.T) {
 	wait := func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
 	onOneNode(t, cluster.Config{Run: wait}, func(s *simulation, n *cluster.Node) {
 		must(n.Pods.Put(s.ctx, "default/a", workload.Pod{
-			EnvFrom: []workload.EnvSource{{Secret: "db", Key: "password", Name: "PW"}, {Field: "spec.nodeName", Name: "NODE"}, {ConfigMap: "no", Optional: true}},
-			Volumes: []workload.Volume{{Name: "etc", Files: []workload.FileSource{{ConfigMap: "app"}, {Secret: "db", Key: "password", Path: "db/pw"}}}},
+			EnvFrom: []workload.EnvSource{
+				{Secret: "db", Key: "password", Name: "PW"},
+				{Field: "spec.nodeName", Name: "NODE"},
+				{ConfigMap: "no", Optional: true},
+			},
+			Volumes: []workload.Volume{
+				{
+					Name:  "etc",
+					Files: []workload.FileSource{{ConfigMap: "app"}, {Secret: "db", Key: "password", Path: "db/pw"}},
+				},
+			},
 		}))(t)
 		s.within(time.Minute, "it says what it waits for", func() bool {
 			return strings.Contains(s.pod(n, "default/a").Status.Message, "the ConfigMap default/app")
 		})
 		must(n.ConfigMaps.Put(s.ctx, "default/app", cluster.ConfigMap{Data: map[string]string{"a": "1", "b": "2"}}))(t)
-		must(n.Secrets.Put(s.ctx, "default/db", cluster.Secret{Data: map[string][]byte{"password": []byte(password)}}))(t)
+		must(n.Secrets.Put(s.ctx, "default/db", cluster.Secret{
+			Data: map[string][]byte{"password": []byte(password)},
+		}))(t)
 		s.within(time.Second, "it starts", func() bool { return len(s.runs()) == 1 })
 		r := s.runs()[0]
 		read := func(name string) string {
 			data, _ := os.ReadFile(filepath.Join(r.VolumeDir("etc"), name))
 			return string(data)
 		}
-		if r.Sourced["PW"] != password || r.Sourced["NODE"] != "n1" || read("a") != "1" || read("b") != "2" || read("db/pw") != password {
+		if r.Sourced["PW"] != password || r.Sourced["NODE"] != "n1" || read("a") != "1" || read("b") != "2" ||
+			read("db/pw") != password {
 			t.Errorf("it has %q, and the files %q, %q and %q", r.Sourced, read("a"), read("b"), read("db/pw"))
 		}
 		must(n.ConfigMaps.Put(s.ctx, "default/app", cluster.ConfigMap{Data: map[string]string{"a": "3"}}))(t)
@@ -115,7 +133,11 @@ func TestSecretsAreInNoLogEventOrPage(t *testing.T) {
 	}
 	logger := slog.New(slog.NewTextHandler(&logged, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	onOneNode(t, cluster.Config{Run: fail, Logger: logger}, func(s *simulation, n *cluster.Node) {
-		values := map[string][]byte{"password": []byte(password), "binary": []byte(password + "\x00"), ".dockerconfigjson": []byte(password)}
+		values := map[string][]byte{
+			"password":          []byte(password),
+			"binary":            []byte(password + "\x00"),
+			".dockerconfigjson": []byte(password),
+		}
 		must(n.Secrets.Put(s.ctx, "default/db", cluster.Secret{Data: values}))(t)
 		for name, pod := range map[string]workload.Pod{
 			"fails":   {EnvFrom: []workload.EnvSource{{Secret: "db", Key: "password", Name: "PW"}}, PullSecrets: []string{"db"}},
@@ -131,7 +153,8 @@ func TestSecretsAreInNoLogEventOrPage(t *testing.T) {
 		fmt.Fprint(&shown, n.Events(), s.dumpRows(n, ""))
 	})
 	all := shown.String() + logged.String()
-	if !strings.Contains(all, "it had (1 variables)") || strings.Contains(all, "horse") || strings.Contains(all, base64.StdEncoding.EncodeToString([]byte(password))) {
+	if !strings.Contains(all, "it had (1 variables)") || strings.Contains(all, "horse") ||
+		strings.Contains(all, base64.StdEncoding.EncodeToString([]byte(password))) {
 		t.Errorf("it has shown:\n%s", all)
 	}
 }

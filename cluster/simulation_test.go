@@ -75,7 +75,9 @@ func simulate(t *testing.T, cfg cluster.LocalConfig, test func(*simulation)) {
 	})
 }
 
-func (s *simulation) recordRuns(run func(context.Context, cluster.Running) error) func(context.Context, cluster.Running) error {
+func (s *simulation) recordRuns(
+	run func(context.Context, cluster.Running) error,
+) func(context.Context, cluster.Running) error {
 	return func(ctx context.Context, r cluster.Running) error {
 		if ctx.Err() != nil {
 			return run(ctx, r)
@@ -119,11 +121,17 @@ func servePodName(ctx context.Context, r cluster.Running) error {
 var httpPort = []clusterparts.PodPort{{Name: "http", Port: 8080}}
 
 func webSet(replicas int, version string) workload.Set {
-	return workload.Set{Replicas: replicas, Pod: workload.Pod{Labels: clusterparts.Labels{"app": "web"}, Image: version, Ports: httpPort}}
+	return workload.Set{
+		Replicas: replicas,
+		Pod:      workload.Pod{Labels: clusterparts.Labels{"app": "web"}, Image: version, Ports: httpPort},
+	}
 }
 
 func webService() clusterparts.Service {
-	return clusterparts.Service{Selector: clusterparts.Labels{"app": "web"}, Ports: []clusterparts.ServicePort{{Name: "http", Port: 8080}}}
+	return clusterparts.Service{
+		Selector: clusterparts.Labels{"app": "web"},
+		Ports:    []clusterparts.ServicePort{{Name: "http", Port: 8080}},
+	}
 }
 
 func must[T any](v T, err error) func(testing.TB) T {
@@ -168,7 +176,9 @@ func (s *simulation) startsByPod() map[string]int {
 
 // otherThan returns a running node that is none of the named ones.
 func (s *simulation) otherThan(names ...string) *cluster.Node {
-	return s.Nodes()[slices.IndexFunc(s.Nodes(), func(n *cluster.Node) bool { return !slices.Contains(names, n.Name()) })]
+	return s.Nodes()[slices.IndexFunc(s.Nodes(), func(n *cluster.Node) bool {
+		return !slices.Contains(names, n.Name())
+	})]
 }
 
 // within fails the test unless holds becomes true within the limit, and returns how long that took.

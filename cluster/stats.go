@@ -16,8 +16,8 @@ import (
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
-// Stats is a snapshot of a node's state and of the counters of all its parts. A part that is left out is nil. Its tags are for
-// package prom; they keep free text out of the labels, where each new text would begin a new series.
+// Stats is a snapshot of a node's state and of the counters of all its parts. A part that is left out is nil. Its tags
+// are for package prom; they keep free text out of the labels, where each new text would begin a new series.
 type Stats struct {
 	Name    string
 	Leader  string // as Node.Leader returns it
@@ -45,11 +45,13 @@ type Stats struct {
 	LaggingWorkers int          // of this server's: too slow for pods to wait for them
 	Worker         *WorkerStats // nil on a server. A worker counts only the nodes and pods in its share, and no sets
 
-	// Sets has all sets but Jobs and CronJobs, by their keys in Sets and Manifests, and the application's by their store keys.
+	// Sets has all sets but Jobs and CronJobs, by their keys in Sets and Manifests, and the application's by their
+	// store keys.
 	Sets map[string]SetStats `prom:"label=set"`
 	// Troubles says, for each trouble that a node can find in itself, whether this one has it. Its row has the reasons.
 	Troubles map[string]bool `prom:"label=trouble"`
-	// CertificateExpiry is when the node's certificate or that of its authority expires, whichever is first. Nil without Config.TLS.
+	// CertificateExpiry is when the node's certificate or that of its authority expires, whichever is first. Nil
+	// without Config.TLS.
 	CertificateExpiry *time.Time
 
 	Store     *raftstore.Stats `prom:"omit=Waiting"`
@@ -114,7 +116,8 @@ func (w *wiring) stats() Stats {
 	s.Endpoints = statsOf(w.Endpoints, (*service.Tracker).Stats)
 	s.Dialer, s.Proxy = statsOf(w.Dialer, (*proxy.Dialer).Stats), statsOf(w.Proxy, (*proxy.Proxy).Stats)
 	s.Zone, s.DNS = statsOf(w.Zone, (*dns.Zone).Stats), statsOf(w.DNS, (*dns.Server).Stats)
-	s.Policy, s.Enforcer = statsOf(w.Policy, (*netpolicy.Tracker).Stats), statsOf(w.Enforcer, (*netpolicy.Enforcer).Stats)
+	s.Policy = statsOf(w.Policy, (*netpolicy.Tracker).Stats)
+	s.Enforcer = statsOf(w.Enforcer, (*netpolicy.Enforcer).Stats)
 	return s
 }
 
@@ -161,8 +164,8 @@ func statsOf[Part, S any](part *Part, stats func(*Part) S) *S {
 // Events returns the latest events since Open, at most 1,000, the oldest first.
 func (n *Node) Events() []Event { return n.wiring.latestEvents() }
 
-// WatchEvents yields what [Node.Events] returns, and then each later event. A receiver that is more than 1,000 behind misses some, and
-// delays nobody. The last pair is an error: ctx's, or why the node stopped.
+// WatchEvents yields what [Node.Events] returns, and then each later event. A receiver that is more than 1,000 behind
+// misses some, and delays nobody. The last pair is an error: ctx's, or why the node stopped.
 func (n *Node) WatchEvents(ctx context.Context) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		if err := n.wiring.followEvents(ctx, func(e Event) bool { return yield(e, nil) }); err != nil {

@@ -33,9 +33,11 @@ type setCounter struct {
 	last map[string]statusCounts // by the store's key
 }
 
-// countSets reads the local replica, since only the node that leads has a cache of the statuses. Jobs are left out: they want no
-// number of ready pods, and each would begin new series.
-func (c *setCounter) countSets(ctx context.Context, store *raftstore.Store, v *view.View, node string) map[string]SetStats {
+// countSets reads the local replica, since only the node that leads has a cache of the statuses. Jobs are left out:
+// they want no number of ready pods, and each would begin new series.
+func (c *setCounter) countSets(
+	ctx context.Context, store *raftstore.Store, v *view.View, node string,
+) map[string]SetStats {
 	restarts := map[string]int{}
 	for _, row := range v.Pods.By(workload.ByNode, node) {
 		restarts[row.Value.Owner] += row.Value.Status.Restarts

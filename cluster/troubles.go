@@ -24,7 +24,8 @@ var (
 	unauthenticated     = trouble{name: state.Unauthenticated}
 
 	allTroubles = []trouble{
-		diskPressure, memoryPressure, certificateExpiring, certificateInvalid, unauthenticated, servicesUnserved, podsUnreachable, hostMisconfigured,
+		diskPressure, memoryPressure, certificateExpiring, certificateInvalid, unauthenticated, servicesUnserved,
+		podsUnreachable, hostMisconfigured,
 		shareUnsaved,
 	}
 )
@@ -37,8 +38,8 @@ type troubles struct {
 	reasons map[trouble]string
 }
 
-// reportTrouble sets the reason for a trouble, or ends it with "". It does not block. Each new reason is a write to the store, so
-// it should have no number that keeps changing.
+// reportTrouble sets the reason for a trouble, or ends it with "". It does not block. Each new reason is a write to the
+// store, so it should have no number that keeps changing.
 func (w *wiring) reportTrouble(t trouble, reason string) {
 	reason = events.Shorten(reason)
 	w.troubles.mu.Lock()

@@ -63,7 +63,8 @@ func (w *wiring) describeHostProblems() string {
 		parts += "\n" + w.Enforcer.Stats().HostWarnings
 	}
 	split := func(text string) []string { return strings.FieldsFunc(text, func(r rune) bool { return r == '\n' }) }
-	// The parts name each forward chain that drops. The pod network knows its interfaces, and so whether the chain accepts them.
+	// The parts name each forward chain that drops. The pod network knows its interfaces, and so whether the chain
+	// accepts them.
 	lines := slices.DeleteFunc(split(parts), func(line string) bool {
 		return w.cfg.PodNetwork.Mode == Namespaces && strings.HasPrefix(line, "forward chain: ")
 	})

@@ -22,9 +22,10 @@ const (
 	usageOnPage   = 30 * time.Second // an older answer is not shown
 )
 
-// Usage returns what the running pods use whose keys begin with prefix, such as "default/" or "", sorted by key. It asks their
-// nodes, or has answers of at most 5 s ago; nothing is written to the store. That takes half a second if a node has not measured
-// lately. A pod is left out if its runner does not measure (see Running.MeasureWith), or its node does not answer within 3 s.
+// Usage returns what the running pods use whose keys begin with prefix, such as "default/" or "", sorted by key. It
+// asks their nodes, or has answers of at most 5 s ago; nothing is written to the store. That takes half a second if a
+// node has not measured lately. A pod is left out if its runner does not measure (see Running.MeasureWith), or its node
+// does not answer within 3 s.
 //
 // Errors: ErrNoStore, ctx's error, and those of the store.
 func (n *Node) Usage(ctx context.Context, prefix string) ([]Usage, error) {
@@ -125,7 +126,8 @@ func (c *usageCache) lookUp(pods []*workload.Pod) (all []Usage) {
 	defer c.mu.Unlock()
 	maps.DeleteFunc(c.answers, func(_ string, a usageAnswer) bool { return time.Since(a.time) > usageOnPage })
 	for _, p := range pods {
-		if u, known := c.answers[p.Status.Node].pods[p.Key()]; known && u.Placement == p.Status.Placement && !p.Finished() {
+		u, known := c.answers[p.Status.Node].pods[p.Key()]
+		if known && u.Placement == p.Status.Placement && !p.Finished() {
 			all = append(all, u)
 		}
 	}

@@ -11,7 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// usageRequest is the request between nodes for the usage of a node's pods. Its reply is followed by a line for each, and an empty one.
+// usageRequest is the request between nodes for the usage of a node's pods. Its reply is followed by a line for each,
+// and an empty one.
 const usageRequest = "usage"
 
 const (
@@ -20,7 +21,8 @@ const (
 	maxUsageWindow = time.Minute
 )
 
-// usageMeter makes rates of the processor times of this node's pods. It measures only when it is asked, so an idle node pays nothing.
+// usageMeter makes rates of the processor times of this node's pods. It measures only when it is asked, so an idle node
+// pays nothing.
 type usageMeter struct {
 	turn    chan struct{} // a mutex that a request can stop waiting for
 	samples []usageSample // the oldest first
@@ -68,14 +70,16 @@ func (m *usageMeter) sample(measure func() map[string]agent.Measurement) (all []
 		m.samples = append(m.samples, usageSample{time.Now(), pods})
 	}
 	last := m.samples[len(m.samples)-1]
-	for len(m.samples) > 1 && (last.time.Sub(m.samples[1].time) >= usageWindow || last.time.Sub(m.samples[0].time) > maxUsageWindow) {
+	for len(m.samples) > 1 &&
+		(last.time.Sub(m.samples[1].time) >= usageWindow || last.time.Sub(m.samples[0].time) > maxUsageWindow) {
 		m.samples = slices.Delete(m.samples, 0, 1)
 	}
 	for key, now := range last.pods {
 		u, later := Usage{Pod: key, Placement: now.Placement, Memory: now.Memory}, now
 		for _, s := range slices.Backward(m.samples[:len(m.samples)-1]) {
 			earlier, known := s.pods[key]
-			if !known || earlier.Placement != now.Placement || earlier.CPU > later.CPU { // a container's time ends with it
+			if !known || earlier.Placement != now.Placement || earlier.CPU > later.CPU {
+				// A container's time ends with it.
 				break
 			}
 			later, u.Window = earlier, last.time.Sub(s.time)

@@ -57,7 +57,8 @@ func TestUsageComesFromTheNodesWithoutAWrite(t *testing.T) {
 			t.Helper()
 			all := must(n.Usage(s.ctx, "a/"))(t)
 			for _, u := range all {
-				if u.CPU < millicores*9/10 || u.CPU > millicores*11/10 || u.Memory != 1<<20+1 || u.Window < window || u.Window > 2*window ||
+				if u.CPU < millicores*9/10 || u.CPU > millicores*11/10 || u.Memory != 1<<20+1 || u.Window < window ||
+					u.Window > 2*window ||
 					u.Node != s.pod(n, u.Pod).Status.Node {
 					t.Errorf("%+v", u)
 				}
@@ -86,7 +87,9 @@ func TestUsageComesFromTheNodesWithoutAWrite(t *testing.T) {
 			}
 		}
 		check(t, json.Unmarshal(askHandler(viewer.Handler(), "GET", "/state.json").Body.Bytes(), &page))
-		if items := page.Pods.Items; len(items) != 4 || items[0].Usage != nil || items[1].Usage == nil || items[1].Usage.CPU < 540 || items[1].Usage.Memory != 1<<20+1 {
+		items := page.Pods.Items
+		if len(items) != 4 || items[0].Usage != nil || items[1].Usage == nil || items[1].Usage.CPU < 540 ||
+			items[1].Usage.Memory != 1<<20+1 {
 			t.Errorf("the page has %+v", items)
 		}
 		if n.Store.Revision() != revision {
@@ -109,7 +112,12 @@ func TestAutoscalingByUsage(t *testing.T) {
 		return func(s *simulation, n *cluster.Node) {
 			s.rollOut(n, "default/web", workload.Set{
 				Replicas: 1, Pod: workload.Pod{Requests: scheduler.Resources{"cpu": 200, "memory": 2 << 20}},
-				Autoscale: &workload.Autoscale{Min: 1, Max: 9, Targets: []workload.Target{target}, Down: workload.ScalingRules{Window: -1}},
+				Autoscale: &workload.Autoscale{
+					Min:     1,
+					Max:     9,
+					Targets: []workload.Target{target},
+					Down:    workload.ScalingRules{Window: -1},
+				},
 			})
 		}
 	}
@@ -154,7 +162,10 @@ func TestInvalidTargetsOfUsage(t *testing.T) {
 		".utilization": {Metric: "memory", Utilization: 50},
 		".measured":    {Metric: "queue", PerPod: 1, Measured: true},
 	} {
-		set := workload.Set{Pod: workload.Pod{Requests: scheduler.Resources{"cpu": 1}}, Autoscale: &workload.Autoscale{Max: 2, Targets: []workload.Target{target}}}
+		set := workload.Set{
+			Pod:       workload.Pod{Requests: scheduler.Resources{"cpu": 1}},
+			Autoscale: &workload.Autoscale{Max: 2, Targets: []workload.Target{target}},
+		}
 		if err := set.Validate(); !isFieldErrorFor(err, "autoscale.targets[0]"+path) {
 			t.Errorf("%+v: %v", target, err)
 		}

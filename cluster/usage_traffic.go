@@ -16,8 +16,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// trafficRequest is the request between servers for the counters of a gateway. Its reply is followed by a routeCount for each route
-// that has been used, and an empty one.
+// trafficRequest is the request between servers for the counters of a gateway. Its reply is followed by a routeCount
+// for each route that has been used, and an empty one.
 const trafficRequest = "traffic"
 
 const (
@@ -31,7 +31,8 @@ type routeCount struct {
 	ServerErrors uint64 `json:"serverErrors"`
 }
 
-// countRequests reads ingress.Stats by the names of its fields, since only a program with that addon is to link a gateway.
+// countRequests reads ingress.Stats by the names of its fields, since only a program with that addon is to link a
+// gateway.
 func (w *wiring) countRequests() map[string]routeCount {
 	var stats struct {
 		Gateway struct{ Routes map[string]routeCount }
@@ -51,7 +52,11 @@ func (w *wiring) countRequests() map[string]routeCount {
 		if ingress, isRow := strings.CutSuffix(route, schema.RouteIngressSuffix); isRow {
 			route = "Route" + strings.TrimPrefix(ingress, "Ingress")
 		}
-		counts[route] = routeCount{route, counts[route].Requests + c.Requests, counts[route].ServerErrors + c.ServerErrors}
+		counts[route] = routeCount{
+			route,
+			counts[route].Requests + c.Requests,
+			counts[route].ServerErrors + c.ServerErrors,
+		}
 	}
 	return counts
 }
@@ -119,7 +124,8 @@ func (s *trafficSample) ratesSince(last *trafficSample) map[string]page.Traffic 
 	for node, counts := range s.counts {
 		for route, now := range counts {
 			// Counters fall when a gateway restarts, or a route loses a rule.
-			if was, sum := last.counts[node][route], rates[route]; last.counts[node] != nil && was.Requests <= now.Requests && was.ServerErrors <= now.ServerErrors {
+			was, sum := last.counts[node][route], rates[route]
+			if last.counts[node] != nil && was.Requests <= now.Requests && was.ServerErrors <= now.ServerErrors {
 				sum.Requests += float64(now.Requests-was.Requests) / seconds
 				sum.Errors += float64(now.ServerErrors-was.ServerErrors) / seconds
 				rates[route] = sum

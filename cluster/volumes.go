@@ -17,11 +17,18 @@ import (
 // wirePersistentVolumes connects the node's side of persistent volumes to its caches and tables.
 func (w *wiring) wirePersistentVolumes(pods poddir.Root) volume.PersistentConfig {
 	return volume.PersistentConfig{
-		Node: w.name, Dir: filepath.Join(w.cfg.Dir, "volumes"), Pods: pods, PreparePath: podfiles.PrepareHostPath, OfClaim: w.volumeOfClaim,
+		Node:        w.name,
+		Dir:         filepath.Join(w.cfg.Dir, "volumes"),
+		Pods:        pods,
+		PreparePath: podfiles.PrepareHostPath,
+		OfClaim:     w.volumeOfClaim,
 		Own: ownShare(w, func(v *view.View) *table.Cache[workload.PersistentVolume] { return v.Volumes },
 			func(v workload.PersistentVolume) string { return v.Node }),
 		Report: func(ctx context.Context, name string, change func(*workload.VolumeStatus)) error {
-			_, err := w.PersistentVolumes.Report(ctx, name, func(v *workload.PersistentVolume) error { change(&v.Status); return nil })
+			_, err := w.PersistentVolumes.Report(ctx, name, func(v *workload.PersistentVolume) error {
+				change(&v.Status)
+				return nil
+			})
 			if errors.Is(err, raftstore.ErrNotFound) {
 				return nil
 			}

@@ -32,7 +32,8 @@ func TestSizedClaimEnforcesItsSizeAndGrows(t *testing.T) {
 			}
 			dir := start("db", 32*mib)
 			check(s.t, os.WriteFile(filepath.Join(dir, "rows"), []byte("kept"), 0o600))
-			if err := os.WriteFile(filepath.Join(dir, "large"), make([]byte, 40*mib), 0o600); !errors.Is(err, syscall.ENOSPC) {
+			err := os.WriteFile(filepath.Join(dir, "large"), make([]byte, 40*mib), 0o600)
+			if !errors.Is(err, syscall.ENOSPC) {
 				t.Errorf("40 MiB in 32: %v", err)
 			}
 			must(n.Claims.Put(s.ctx, "default/db", workload.Claim{Class: workload.SizedClass, Size: 64 * mib}))(s.t)
@@ -48,7 +49,8 @@ func TestSizedClaimEnforcesItsSizeAndGrows(t *testing.T) {
 				time.Sleep(time.Minute)
 			}
 			check(s.t, os.WriteFile(filepath.Join(dir, "large"), make([]byte, 40*mib), 0o600))
-			if rows, status := must(os.ReadFile(filepath.Join(dir, "rows")))(s.t), s.volumeOf(n, "db").Status; string(rows) != "kept" || status.Size != 64*mib || status.Message != "" {
+			if rows, status := must(os.ReadFile(filepath.Join(dir, "rows")))(s.t), s.volumeOf(n,
+				"db").Status; string(rows) != "kept" || status.Size != 64*mib || status.Message != "" {
 				t.Errorf("the grown volume has %q and %+v", rows, status)
 			}
 			s.deletePodAndClaim(n, "db")

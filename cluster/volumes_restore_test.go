@@ -31,7 +31,10 @@ func (s *site) deleteDatabase(name string) {
 }
 
 func (s *site) updateVolume(name string, change func(*workload.PersistentVolume)) {
-	must(s.nodes["n1"].PersistentVolumes.Update(s.ctx, name, func(v *workload.PersistentVolume) error { change(v); return nil }))(s.t)
+	must(s.nodes["n1"].PersistentVolumes.Update(s.ctx, name, func(v *workload.PersistentVolume) error {
+		change(v)
+		return nil
+	}))(s.t)
 }
 
 func TestRunbookVolumesThatTheStoreLacks(t *testing.T) {
@@ -55,13 +58,16 @@ func TestRunbookVolumesThatTheStoreLacks(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		s.open("n2", "n3")
 		s.expectServing(7)
-		if v := s.volumeOf(n, "data-later-0"); v.Name != made["later"].Name || s.readRows(v) != "++" || !hasEvent(s.nodes["n3"], "Warning", v.Name) {
+		v := s.volumeOf(n, "data-later-0")
+		if v.Name != made["later"].Name || s.readRows(v) != "++" || !hasEvent(s.nodes["n3"], "Warning", v.Name) {
 			t.Errorf("the claim has %+v with %q", v, s.readRows(v))
 		}
-		if v := must(n.PersistentVolumes.Get(s.ctx, made["released"].Name))(t).Value; v.Status.Phase != workload.VolumeReleased {
+		if v := must(n.PersistentVolumes.Get(s.ctx,
+			made["released"].Name))(t).Value; v.Status.Phase != workload.VolumeReleased {
 			t.Errorf("the volume of a deleted claim is %s", v.Status.Phase)
 		}
-		if _, err := n.PersistentVolumes.Get(s.ctx, made["removed"].Name); err == nil || s.readRows(made["removed"]) != "+" {
+		if _, err := n.PersistentVolumes.Get(s.ctx, made["removed"].Name); err == nil ||
+			s.readRows(made["removed"]) != "+" {
 			t.Error("a row that was deleted is back, or its data is gone")
 		}
 	})
@@ -71,7 +77,12 @@ func TestRestoreGivesAVolumeToNoOtherClaimThanItsLast(t *testing.T) {
 	atSite(t, func(s *site) {
 		n := s.nodes["n1"]
 		check(t, os.MkdirAll(s.path("n3", "volumes", "disk", "fs", "data"), 0o755))
-		must(n.PersistentVolumes.Put(s.ctx, "disk", workload.PersistentVolume{Size: 1, Driver: workload.DirectoryDriver, Handle: "disk", Node: "n3"}))(t)
+		must(n.PersistentVolumes.Put(s.ctx, "disk", workload.PersistentVolume{
+			Size:   1,
+			Driver: workload.DirectoryDriver,
+			Handle: "disk",
+			Node:   "n3",
+		}))(t)
 		backup := s.backUp()
 		s.rollOut(n, "default/later", databaseOn(""))
 		time.Sleep(time.Second)
@@ -79,7 +90,10 @@ func TestRestoreGivesAVolumeToNoOtherClaimThanItsLast(t *testing.T) {
 		s.restoreOnFirstNode(backup)
 		n = s.nodes["n1"]
 		must(n.Sets.Put(s.ctx, "default/other", databaseOn("")))(t)
-		s.within(2*siteFailover, "a leader has made its claim", func() bool { _, err := n.Claims.Get(s.ctx, "default/data-other-0"); return err == nil })
+		s.within(2*siteFailover, "a leader has made its claim", func() bool {
+			_, err := n.Claims.Get(s.ctx, "default/data-other-0")
+			return err == nil
+		})
 		time.Sleep(time.Second)
 		s.open("n2", "n3")
 		s.expectServing(7)
@@ -106,13 +120,16 @@ func TestRestoreDoesNotDeleteAVolumeThatWasSavedSince(t *testing.T) {
 			s.restoreOnFirstNode(backup)
 			s.open("n2")
 			if isClaimGone {
-				s.within(2*siteFailover, "n3 is lost", func() bool { return s.nodeStatus(s.nodes["n1"], "n3").State == cluster.Lost })
+				s.within(2*siteFailover, "n3 is lost", func() bool {
+					return s.nodeStatus(s.nodes["n1"], "n3").State == cluster.Lost
+				})
 				s.deleteDatabase("later")
 			}
 			s.open("n3")
 			s.deleteDatabase("later")
 			row, err := s.nodes["n1"].PersistentVolumes.Get(s.ctx, v.Name)
-			if row.Value.Status.Phase != workload.VolumeReleased || s.readRows(v) == "" || hasEvent(s.nodes["n3"], "Warning", "deletion of a volume is called off") != isClaimGone {
+			if row.Value.Status.Phase != workload.VolumeReleased || s.readRows(v) == "" ||
+				hasEvent(s.nodes["n3"], "Warning", "deletion of a volume is called off") != isClaimGone {
 				t.Errorf("the volume is %+v with %q: %v", row.Value, s.readRows(v), err)
 			}
 		})
@@ -139,7 +156,12 @@ func TestClaimMadeAgainGetsItsRetainedVolumeByNamingIt(t *testing.T) {
 func TestStorageHasOneRow(t *testing.T) {
 	onOneNode(t, cluster.Config{}, func(s *simulation, n *cluster.Node) {
 		put := func(name, driver, node string) error {
-			_, err := n.PersistentVolumes.Put(s.ctx, name, workload.PersistentVolume{Size: 1, Driver: driver, Handle: "h", Node: node})
+			_, err := n.PersistentVolumes.Put(s.ctx, name, workload.PersistentVolume{
+				Size:   1,
+				Driver: driver,
+				Handle: "h",
+				Node:   node,
+			})
 			return err
 		}
 		for range 2 {
@@ -160,14 +182,20 @@ func TestVolumeOfALostNodeIsDeletedWhenThatIsBack(t *testing.T) {
 		must(n.StorageClasses.Put(s.ctx, "kept", workload.StorageClass{Default: true, Retain: true}))(s.t)
 		s.rollOut(n, "default/db", databaseOn("n3"))
 		old, v := s.runs()[0].Volumes["data-db-0"], s.volumeOf(n, "data-db-0")
-		must(n.PersistentVolumes.Update(s.ctx, v.Name, func(v *workload.PersistentVolume) error { v.DeleteWithClaim = true; return nil }))(s.t)
+		must(n.PersistentVolumes.Update(s.ctx, v.Name, func(v *workload.PersistentVolume) error {
+			v.DeleteWithClaim = true
+			return nil
+		}))(s.t)
 		s.Partition("n3")
 		must(n.Sets.Delete(s.ctx, "default/db"))(s.t)
 		s.deletePodAndClaim(n, "data-db-0")
 		s.rollOut(n, "default/db", databaseOn(""))
 		must(os.Stat(old))(s.t) // its pod runs on
 		s.Heal()
-		s.within(time.Minute, "the old volume is gone", func() bool { _, err := n.PersistentVolumes.Get(s.ctx, v.Name); return err != nil })
+		s.within(time.Minute, "the old volume is gone", func() bool {
+			_, err := n.PersistentVolumes.Get(s.ctx, v.Name)
+			return err != nil
+		})
 		now := s.awaitRun(n, "db-0").Volumes["data-db-0"]
 		if _, err := os.Stat(filepath.Dir(old)); err == nil || strings.Contains(now, v.Name) {
 			t.Errorf("the old directory stays, or the pod has it: %s", now)

@@ -51,7 +51,10 @@ func (s *simulation) deletePodAndClaim(n *cluster.Node, name string) {
 	s.t.Helper()
 	must(n.Claims.Delete(s.ctx, "default/"+name))(s.t)
 	must(n.Pods.Delete(s.ctx, "default/"+name))(s.t)
-	s.within(time.Minute, "the claim is gone", func() bool { _, err := n.Claims.Get(s.ctx, "default/"+name); return err != nil })
+	s.within(time.Minute, "the claim is gone", func() bool {
+		_, err := n.Claims.Get(s.ctx, "default/"+name)
+		return err != nil
+	})
 	time.Sleep(time.Second)
 }
 
@@ -92,7 +95,8 @@ func TestVolumeAndClaimFromManifests(t *testing.T) {
 				t.Errorf("the pod is on %s with %v", r.Status.Node, r.Volumes)
 			}
 		}
-		if r := s.awaitRun(n, "db-0"); r.Status.Node != "n2" || filepath.Base(r.Volumes["data-db-0"]) != "default_data-db-0" {
+		r := s.awaitRun(n, "db-0")
+		if r.Status.Node != "n2" || filepath.Base(r.Volumes["data-db-0"]) != "default_data-db-0" {
 			t.Errorf("db-0 is on %s with %v", r.Status.Node, r.Volumes)
 		}
 		_, _, err := n.Delete(s.ctx, text)
@@ -113,9 +117,18 @@ func TestSchedulerFindsTheNodeWithVolumesForAllClaims(t *testing.T) {
 	dir := t.TempDir()
 	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
 		n := s.Node("n1")
-		must(n.StorageClasses.Put(s.ctx, "disks", workload.StorageClass{Default: true, Provisioner: workload.NoProvisioner}))(s.t)
+		must(n.StorageClasses.Put(s.ctx, "disks", workload.StorageClass{
+			Default:     true,
+			Provisioner: workload.NoProvisioner,
+		}))(s.t)
 		putDisk := func(name, node, tier string, size int64) {
-			v := workload.PersistentVolume{Class: "disks", Size: size, Node: node, Path: filepath.Join(dir, name), Labels: clusterparts.Labels{"tier": tier}}
+			v := workload.PersistentVolume{
+				Class:  "disks",
+				Size:   size,
+				Node:   node,
+				Path:   filepath.Join(dir, name),
+				Labels: clusterparts.Labels{"tier": tier},
+			}
 			must(n.PersistentVolumes.Put(s.ctx, name, v))(s.t)
 		}
 		putDisk("alone", "n1", "fast", 10)
@@ -131,12 +144,18 @@ func TestSchedulerFindsTheNodeWithVolumesForAllClaims(t *testing.T) {
 			t.Error("a claim is bound before its pod")
 		}
 		r := s.runWithClaims(n, "db", "data", "log")
-		if r.Status.Node != "n3" || r.Volumes["log"] != filepath.Join(dir, "log") || r.Volumes["data"] != filepath.Join(dir, "data") {
+		if r.Status.Node != "n3" || r.Volumes["log"] != filepath.Join(dir, "log") ||
+			r.Volumes["data"] != filepath.Join(dir, "data") {
 			t.Errorf("the pod is on %s with %v", r.Status.Node, r.Volumes)
 		}
 
 		// Four pods want the three volumes that are large enough.
-		must(n.Sets.Put(s.ctx, "default/s", workload.Set{Kind: workload.StatefulSet, Replicas: 4, Unordered: true, Claims: []workload.Claim{{Name: "d", Size: 10}}}))(s.t)
+		must(n.Sets.Put(s.ctx, "default/s", workload.Set{
+			Kind:      workload.StatefulSet,
+			Replicas:  4,
+			Unordered: true,
+			Claims:    []workload.Claim{{Name: "d", Size: 10}},
+		}))(s.t)
 		time.Sleep(time.Minute)
 		if len(s.runs()) != 4 {
 			t.Errorf("the pods run on %v", s.runsByNode())
@@ -155,9 +174,20 @@ func TestSchedulerFindsTheNodeWithVolumesForAllClaims(t *testing.T) {
 func TestClaimThatCannotHaveWhatItAsksForGetsNoDirectory(t *testing.T) {
 	onOneNode(t, cluster.Config{}, func(s *simulation, n *cluster.Node) {
 		must(n.StorageClasses.Put(s.ctx, "cloud", workload.StorageClass{Provisioner: "ebs.csi.aws.com"}))(s.t)
-		must(n.StorageClasses.Put(s.ctx, "old", workload.StorageClass{Provisioner: "kubernetes.io/gce-pd", Immediate: true}))(s.t)
-		must(n.PersistentVolumes.Put(s.ctx, "small", workload.PersistentVolume{Class: "manual", Size: 1, Path: "/nowhere"}))(s.t)
-		must(n.PersistentVolumes.Put(s.ctx, "share", workload.PersistentVolume{Class: "nfs", Size: 1024, Other: "nfs"}))(s.t)
+		must(n.StorageClasses.Put(s.ctx, "old", workload.StorageClass{
+			Provisioner: "kubernetes.io/gce-pd",
+			Immediate:   true,
+		}))(s.t)
+		must(n.PersistentVolumes.Put(s.ctx, "small", workload.PersistentVolume{
+			Class: "manual",
+			Size:  1,
+			Path:  "/nowhere",
+		}))(s.t)
+		must(n.PersistentVolumes.Put(s.ctx, "share", workload.PersistentVolume{
+			Class: "nfs",
+			Size:  1024,
+			Other: "nfs",
+		}))(s.t)
 		claim := func(name, fields string) {
 			_, _, err := n.Apply(s.ctx, fmt.Appendf(nil, `{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: %s},
 				spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Ki}}, %s}}`, name, fields))
@@ -211,9 +241,13 @@ func TestRetainedVolumeKeepsItsDataForTheClaimThatItIsGivenTo(t *testing.T) {
 		if again := s.runWithClaims(n, "a", "a"); again.Volumes["a"] == first.Volumes["a"] {
 			t.Error("a new claim gets the data of a deleted one")
 		}
-		must(n.PersistentVolumes.Update(s.ctx, name, func(v *workload.PersistentVolume) error { v.Claim, v.DeleteWithClaim = "default/b", true; return nil }))(s.t)
+		must(n.PersistentVolumes.Update(s.ctx, name, func(v *workload.PersistentVolume) error {
+			v.Claim, v.DeleteWithClaim = "default/b", true
+			return nil
+		}))(s.t)
 		must(n.Claims.Put(s.ctx, "default/b", workload.Claim{}))(s.t)
-		if r := s.runWithClaims(n, "b", "b"); r.Volumes["b"] != first.Volumes["a"] || r.Status.Node != first.Status.Node {
+		r := s.runWithClaims(n, "b", "b")
+		if r.Volumes["b"] != first.Volumes["a"] || r.Status.Node != first.Status.Node {
 			t.Errorf("the heir is on %s with %v", r.Status.Node, r.Volumes)
 		}
 		must(os.Stat(rows))(s.t)

@@ -38,8 +38,8 @@ import (
 	"github.com/clusterparts/clusterparts/membership"
 )
 
-// wiring connects the parts of a node and the packages below this one. Those get the functions and values that they need, and never
-// the wiring itself.
+// wiring connects the parts of a node and the packages below this one. Those get the functions and values that they
+// need, and never the wiring itself.
 type wiring struct {
 	*Node
 	cfg      Config
@@ -104,7 +104,11 @@ type wiring struct {
 func newWiring(cfg Config) *wiring {
 	w := &wiring{cfg: cfg, timings: timing.For(cfg.Failover), loaded: make(chan struct{}), ready: make(chan struct{})}
 	w.Node = &Node{name: cfg.Name, done: make(chan struct{}), wiring: w}
-	w.usage = usageCache{wanted: make(chan []*workload.Pod, 1), answers: map[string]usageAnswer{}, asking: map[string]chan struct{}{}}
+	w.usage = usageCache{
+		wanted:  make(chan []*workload.Pod, 1),
+		answers: map[string]usageAnswer{},
+		asking:  map[string]chan struct{}{},
+	}
 	w.usage.trafficWanted = make(chan struct{}, 1)
 	w.attributes.Store(new(cfg.initialAttributes()))
 	w.barriers.node = w
@@ -143,7 +147,8 @@ func (w *wiring) open() (err error) {
 	}
 	steps := []func() error{w.wirePressure, w.openGossip, w.openStore}
 	if w.parts.hasStore() {
-		steps = append(steps, w.loadSecretKey, w.wireCredentials, w.wireBarrier, w.openPodNetwork, w.openPolicy, w.openServices, w.openDNS, w.wireTables, w.wireElection, w.wireDispatcher, w.wirePods)
+		steps = append(steps, w.loadSecretKey, w.wireCredentials, w.wireBarrier, w.openPodNetwork, w.openPolicy,
+			w.openServices, w.openDNS, w.wireTables, w.wireElection, w.wireDispatcher, w.wirePods)
 	} else {
 		w.port.Refuse(peer.Requests)
 		w.port.Refuse(peer.Workers)
@@ -171,26 +176,55 @@ func runSteps(steps ...func() error) error {
 }
 
 func (w *wiring) wireBarrier() error {
-	w.peers = &peer.Endpoint{Port: w.port, Cluster: w.cfg.Cluster, Node: w.name, TLS: w.tls, DialTimeout: w.timings.Lease}
-	w.peers.Clients = map[string]peer.ClientHandler{
-		relay.Logs: w.serveLogsToClient, podexec.Request: w.serveExecToClient, relay.Dial: w.serveDialToClient, relay.Call: w.serveCallToClient,
+	w.peers = &peer.Endpoint{
+		Port:        w.port,
+		Cluster:     w.cfg.Cluster,
+		Node:        w.name,
+		TLS:         w.tls,
+		DialTimeout: w.timings.Lease,
 	}
-	w.barrier = barrier.NewClient(barrier.ClientConfig{Peers: w.peers, WaitLocally: w.waitLocally, Patience: w.cfg.Failover, Logger: w.log})
+	w.peers.Clients = map[string]peer.ClientHandler{
+		relay.Logs:      w.serveLogsToClient,
+		podexec.Request: w.serveExecToClient,
+		relay.Dial:      w.serveDialToClient,
+		relay.Call:      w.serveCallToClient,
+	}
+	w.barrier = barrier.NewClient(barrier.ClientConfig{
+		Peers:       w.peers,
+		WaitLocally: w.waitLocally,
+		Patience:    w.cfg.Failover,
+		Logger:      w.log,
+	})
 	w.hub = barrier.NewHub(w.name, 2*w.timings.Lease, w.log) // a dead node is Down by then
 	return nil
 }
 
 // wireTables connects the tables and what reads and writes them.
 func (w *wiring) wireTables() error {
-	tables := state.Config{Store: w.KV, Network: w.cfg.PodNetwork, Runtime: new(w.cfg.runtime()), SecretKey: w.parts.SecretKey, Logger: w.log}
+	tables := state.Config{
+		Store:     w.KV,
+		Network:   w.cfg.PodNetwork,
+		Runtime:   new(w.cfg.runtime()),
+		SecretKey: w.parts.SecretKey,
+		Logger:    w.log,
+	}
 	w.Tables = state.NewTables(tables)
 	w.Share.Tables, tables.Store = w.Tables, w.Share.KV
 	if w.worker != nil {
 		w.Share.Tables = state.NewTables(tables)
 	}
 	w.planes = &dataplane.Planes{
-		Node: w.name, Mode: w.cfg.PodNetwork.Mode, Routes: w.network, Endpoints: w.Endpoints, Dialer: w.Dialer, Zone: w.Zone,
-		Proxy: w.Proxy, Policy: w.Policy, Enforcer: w.Enforcer, Events: &w.events, IsWorker: w.worker != nil,
+		Node:      w.name,
+		Mode:      w.cfg.PodNetwork.Mode,
+		Routes:    w.network,
+		Endpoints: w.Endpoints,
+		Dialer:    w.Dialer,
+		Zone:      w.Zone,
+		Proxy:     w.Proxy,
+		Policy:    w.Policy,
+		Enforcer:  w.Enforcer,
+		Events:    &w.events,
+		IsWorker:  w.worker != nil,
 		SeeNode: func(name string, s NodeStatus) {
 			if w.hub != nil {
 				w.hub.SetNodeUp(name, s.State == Up && !s.Worker)
@@ -209,18 +243,40 @@ func (w *wiring) wireTables() error {
 
 func (w *wiring) wireElection() error {
 	w.election = leader.NewElection(leader.Config{
-		Store: w.Store, Self: leader.Candidate{Name: w.name, Addr: w.addr}, Timings: w.timings, Controllers: w.cfg.Controllers,
-		Network: w.cfg.Network, PodNetwork: w.cfg.PodNetwork.Network, Services: w.Services, Usage: w.fetchUsage,
-		Scheduler: w.parts.Scheduler, Quotas: w.Quotas.Watch, Gangs: w.Gangs.Watch, Repeat: w.repeatLoop, Logger: w.log,
+		Store:       w.Store,
+		Self:        leader.Candidate{Name: w.name, Addr: w.addr},
+		Timings:     w.timings,
+		Controllers: w.cfg.Controllers,
+		Network:     w.cfg.Network,
+		PodNetwork:  w.cfg.PodNetwork.Network,
+		Services:    w.Services,
+		Usage:       w.fetchUsage,
+		Scheduler:   w.parts.Scheduler,
+		Quotas:      w.Quotas.Watch,
+		Gangs:       w.Gangs.Watch,
+		Repeat:      w.repeatLoop,
+		Logger:      w.log,
 	})
 	return nil
 }
 
 func (w *wiring) wireHeartbeat() {
 	cfg := heartbeat.Config{
-		Registry: w.ownRow(), Renewals: 6, Replica: w.replica, Addr: w.addr, RunsPods: w.cfg.Run != nil, VXLAN: w.cfg.PodNetwork.VXLAN, Timings: w.timings,
-		Attributes: w.currentAttributes, Members: w.Members, AttributesChanged: w.troubles.changed,
-		BeforeJoin: w.prepareToJoin, WaitLocally: w.waitLocally, Ready: w.markReady, Fatal: w.stopForFault, Repeat: w.repeatLoop,
+		Registry:          w.ownRow(),
+		Renewals:          6,
+		Replica:           w.replica,
+		Addr:              w.addr,
+		RunsPods:          w.cfg.Run != nil,
+		VXLAN:             w.cfg.PodNetwork.VXLAN,
+		Timings:           w.timings,
+		Attributes:        w.currentAttributes,
+		Members:           w.Members,
+		AttributesChanged: w.troubles.changed,
+		BeforeJoin:        w.prepareToJoin,
+		WaitLocally:       w.waitLocally,
+		Ready:             w.markReady,
+		Fatal:             w.stopForFault,
+		Repeat:            w.repeatLoop,
 		CaughtUp: func(s heartbeat.Session) {
 			if !chans.IsClosed(w.ready) {
 				w.barriers.joinedAt.Store(s.Revision)
@@ -245,8 +301,16 @@ func (w *wiring) wireHeartbeat() {
 // ownRow is that of a server.
 func (w *wiring) ownRow() *heartbeat.Row {
 	return &heartbeat.Row{
-		Store: w.Store, Nodes: w.Nodes, Node: w.name, SecretKey: keyring.FromSeed(w.parts.SecretKey).Public(), Credential: w.credentialID(),
-		Timings: w.timings, Settings: w.cfg.agreedSettings(), Pods: w.cfg.PodNetwork.Pods, WasWorker: w.wasWorker, TLS: w.cfg.TLS != nil,
+		Store:      w.Store,
+		Nodes:      w.Nodes,
+		Node:       w.name,
+		SecretKey:  keyring.FromSeed(w.parts.SecretKey).Public(),
+		Credential: w.credentialID(),
+		Timings:    w.timings,
+		Settings:   w.cfg.agreedSettings(),
+		Pods:       w.cfg.PodNetwork.Pods,
+		WasWorker:  w.wasWorker,
+		TLS:        w.cfg.TLS != nil,
 	}
 }
 
@@ -302,7 +366,8 @@ func (w *wiring) startServer() {
 	}
 	requests := w.podRequests()
 	if d := w.dispatcher; d != nil {
-		requests[dispatcher.BarrierRequest], requests[dispatcher.RelayRequest] = w.onlyForNodes(d.AcceptBarrier), w.onlyForNodes(d.AcceptRelay)
+		requests[dispatcher.BarrierRequest] = w.onlyForNodes(d.AcceptBarrier)
+		requests[dispatcher.RelayRequest] = w.onlyForNodes(d.AcceptRelay)
 		w.loops.Go(func() { d.Serve(w.ctx, w.port.Listener(peer.Workers)) })
 	}
 	requests[barrier.Request] = w.hub.Accept
@@ -315,8 +380,11 @@ func (w *wiring) startServer() {
 func (w *wiring) podRequests() map[string]peer.Handler {
 	logs := &podlog.Server{Logs: w.podLogs, Ended: w.hasPlacementEnded, KeepAlive: w.timings.Lease}
 	return map[string]peer.Handler{
-		podlog.Request: w.onlyForNodes(logs.Accept), addonRequest: w.onlyForNodes(w.acceptForAddon),
-		podexec.Request: w.onlyForNodes(w.acceptExec), dialRequest: w.onlyForNodes(w.acceptDial), usageRequest: w.onlyForNodes(w.acceptUsage),
+		podlog.Request:  w.onlyForNodes(logs.Accept),
+		addonRequest:    w.onlyForNodes(w.acceptForAddon),
+		podexec.Request: w.onlyForNodes(w.acceptExec),
+		dialRequest:     w.onlyForNodes(w.acceptDial),
+		usageRequest:    w.onlyForNodes(w.acceptUsage),
 	}
 }
 

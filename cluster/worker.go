@@ -61,7 +61,13 @@ func (w *wiring) lockWorkerDir() error {
 }
 
 func (w *wiring) openWorkerKey() (*credentials.Worker, error) {
-	cfg := credentials.Config{Dir: workerDir(w.cfg.Dir), Cluster: w.cfg.Cluster, Node: w.name, Patience: w.credentialsPatience(), Logger: w.log}
+	cfg := credentials.Config{
+		Dir:      workerDir(w.cfg.Dir),
+		Cluster:  w.cfg.Cluster,
+		Node:     w.name,
+		Patience: w.credentialsPatience(),
+		Logger:   w.log,
+	}
 	if token, err := trust.ParseToken(w.cfg.Token); err == nil {
 		cfg.Token = &token
 	}
@@ -78,13 +84,30 @@ func (w *wiring) openUplink() error {
 	if err != nil {
 		return err
 	} else if own.journal.WasCutShort {
-		w.log.Warn("the worker's share is damaged; until it has a server it goes by the part before that", "file", w.journalPath(), "rows", own.share.Len())
+		w.log.Warn("the worker's share is damaged; until it has a server it goes by the part before that",
+			"file", w.journalPath(), "rows", own.share.Len())
 	}
 	own.uplink = uplink.New(uplink.Config{
-		Hello: workerapi.Hello{Name: w.name, Failover: c.Failover, Settings: c.agreedSettings(), Pods: c.PodNetwork.Pods},
-		Join:  c.Join, Network: c.Network, Credentials: key, Share: own.share, Journal: own.journal, WaitLocally: w.waitLocally, Logger: w.log,
-		Interest:     feed.Interest{Services: p.Endpoints != nil, Policies: p.Policy != nil, Namespaces: slices.Clone(p.Worker.Namespaces)},
-		ServeRequest: w.serveRelayed, CutOff: w.correctReadiness,
+		Hello: workerapi.Hello{
+			Name:     w.name,
+			Failover: c.Failover,
+			Settings: c.agreedSettings(),
+			Pods:     c.PodNetwork.Pods,
+		},
+		Join:        c.Join,
+		Network:     c.Network,
+		Credentials: key,
+		Share:       own.share,
+		Journal:     own.journal,
+		WaitLocally: w.waitLocally,
+		Logger:      w.log,
+		Interest: feed.Interest{
+			Services:   p.Endpoints != nil,
+			Policies:   p.Policy != nil,
+			Namespaces: slices.Clone(p.Worker.Namespaces),
+		},
+		ServeRequest: w.serveRelayed,
+		CutOff:       w.correctReadiness,
 	})
 	own.store = uplink.NewStore(own.uplink)
 	w.KV, w.Share.KV, w.replica = own.store, own.store.ReadingShare(), own.uplink
@@ -142,7 +165,8 @@ func (w *wiring) savedRow() (row NodeInfo) {
 func (w *wiring) startWorker() {
 	w.loops.Go(func() {
 		err := w.worker.uplink.Run(w.ctx)
-		if errors.Is(err, uplink.ErrRestored) || errors.Is(err, trust.ErrRevoked) { // or the next Open would start pods that are not its own
+		if errors.Is(err, uplink.ErrRestored) || errors.Is(err, trust.ErrRevoked) {
+			// Or the next Open would start pods that are not its own.
 			err = errors.Join(err, os.RemoveAll(w.journalPath()))
 		}
 		if err != nil {

@@ -18,22 +18,23 @@ import (
 
 // WorkerConfig is what only a worker has to decide. The zero value works.
 type WorkerConfig struct {
-	// Namespaces names up to 512 whose services the worker always has; "*" stands for all. Default: those of its pods, and those in
-	// which a name has been looked up or dialled. Only these services have their virtual IPs and node ports there.
+	// Namespaces names up to 512 whose services the worker always has; "*" stands for all. Default: those of its pods,
+	// and those in which a name has been looked up or dialled. Only these services have their virtual IPs and node
+	// ports there.
 	Namespaces []string
-	// KeepSecrets writes the Secrets of its pods to Dir, without encryption. Default: after a restart without a server, the pods that
-	// need one wait.
+	// KeepSecrets writes the Secrets of its pods to Dir, without encryption. Default: after a restart without a server,
+	// the pods that need one wait.
 	KeepSecrets bool
 }
 
 // WorkerRules say what a server allows its workers. Give all servers the same. The zero value works.
 type WorkerRules struct {
-	// Permissions returns the prefixes of the keys that a worker may read, and also write, through Node.KV and its tables. It gets the
-	// operator's part of the worker's row, for each call and concurrently. Who may write sets or pods can get at all Secrets.
-	// Default: a worker reads single keys of its share, and writes nothing.
+	// Permissions returns the prefixes of the keys that a worker may read, and also write, through Node.KV and its
+	// tables. It gets the operator's part of the worker's row, for each call and concurrently. Who may write sets or
+	// pods can get at all Secrets. Default: a worker reads single keys of its share, and writes nothing.
 	Permissions func(NodeInfo) (read, write []string)
-	// ProtectedLabels are prefixes of the labels that a worker cannot give itself, such as "example.com/". Those of the domains
-	// kubernetes.io, k8s.io and clusterparts.github.io always are, except those that a kubelet may set.
+	// ProtectedLabels are prefixes of the labels that a worker cannot give itself, such as "example.com/". Those of the
+	// domains kubernetes.io, k8s.io and clusterparts.github.io always are, except those that a kubelet may set.
 	ProtectedLabels []string
 	// ConnectRate is how many connections of workers the server takes in a second at most: 1 to 1,000,000. Default 500.
 	ConnectRate int
@@ -49,7 +50,8 @@ type WorkerStats struct {
 
 func workerDir(nodeDir string) string { return filepath.Join(nodeDir, "worker") }
 
-// isWorker goes by the token, and with neither that nor TLS by the directory. That of a server stays a server's, whatever the token.
+// isWorker goes by the token, and with neither that nor TLS by the directory. That of a server stays a server's,
+// whatever the token.
 func (c *Config) isWorker() bool {
 	if token, err := trust.ParseToken(c.Token); err == nil {
 		return token.Role == trust.Worker && !credentials.Exist(credentialsDir(c.Dir))
@@ -78,7 +80,8 @@ func (c *Config) validateWorker(errs *validation.FieldErrors) {
 		errs.Add("BootstrapExpect", "must be 0 for a worker")
 	}
 	if _, err := os.Stat(filepath.Join(c.Dir, "store")); err == nil && !credentials.IsWorker(workerDir(c.Dir)) {
-		errs.Add("Token", "is for a worker, and Dir has a server's store: Demote that server, or remove Dir/store if it is in no cluster")
+		errs.Add("Token",
+			"is for a worker, and Dir has a server's store: Demote that server, or remove Dir/store if it is in no cluster")
 	}
 }
 

@@ -19,12 +19,14 @@ import (
 func onlyFriends(t *testing.T) netpolicy.NetworkPolicy {
 	return netpolicy.NetworkPolicy{
 		PodSelector: must(clusterparts.ParseSelector("app=web"))(t),
-		Ingress:     []netpolicy.Rule{{Peers: []netpolicy.Peer{{Pods: must(clusterparts.ParseSelector("role=friend"))(t)}}}},
+		Ingress: []netpolicy.Rule{
+			{Peers: []netpolicy.Peer{{Pods: must(clusterparts.ParseSelector("role=friend"))(t)}}},
+		},
 	}
 }
 
-// The pods come from a worker and a server, whose few addresses go from friends to strangers. The worker with the web pod hears of
-// everything late, and keeps losing its server.
+// The pods come from a worker and a server, whose few addresses go from friends to strangers. The worker with the web
+// pod hears of everything late, and keeps losing its server.
 func TestNoFirstPacketMeetsAStalePolicyOnAWorker(t *testing.T) {
 	for seed := range scale.Seeds(t, 20) {
 		var s *simulation
@@ -34,13 +36,18 @@ func TestNoFirstPacketMeetsAStalePolicyOnAWorker(t *testing.T) {
 			if r.Labels["role"] == "" || ctx.Err() != nil {
 				return servePodName(ctx, r)
 			}
-			if err := s.Node("w1").Policy.Admit(ctx, r.Addr(""), web.Addr(""), clusterparts.TCP); (err == nil) != (r.Labels["role"] == "friend") {
+			err := s.Node("w1").Policy.Admit(ctx, r.Addr(""), web.Addr(""), clusterparts.TCP)
+			if (err == nil) != (r.Labels["role"] == "friend") {
 				t.Errorf("w1 says of %s, a %s on %s: %v", r.Name, r.Labels["role"], r.Status.Node, err)
 			}
 			checked.Add(1)
 			return nil
 		}
-		cfg := cluster.LocalConfig{Nodes: 4, Workers: 2, Node: cluster.Config{Run: run, Failover: 30 * time.Second, PodNetwork: cluster.PodNetwork{NodeBits: 3}}}
+		cfg := cluster.LocalConfig{
+			Nodes:   4,
+			Workers: 2,
+			Node:    cluster.Config{Run: run, Failover: 30 * time.Second, PodNetwork: cluster.PodNetwork{NodeBits: 3}},
+		}
 		simulate(t, cfg, func(sim *simulation) {
 			s, web = sim, sim.startPod("default/web", "w1", webSet(1, "").Pod)
 			rng, n := rand.New(rand.NewPCG(seed, 0)), s.Node("n4")
@@ -48,8 +55,13 @@ func TestNoFirstPacketMeetsAStalePolicyOnAWorker(t *testing.T) {
 			must(n.Policies.Put(s.ctx, "default/web", onlyFriends(t)))(t)
 			for round := range 4 {
 				for i := range 12 {
-					p := workload.Pod{Labels: clusterparts.Labels{"role": []string{"stranger", "friend"}[i/2%2]}, Ports: httpPort, Restart: workload.Never}
-					must(n.Pods.Put(s.ctx, fmt.Sprint("default/p", round, "-", i), pinnedTo([]string{"w2", "n4"}[i%2], p)))(t)
+					p := workload.Pod{
+						Labels:  clusterparts.Labels{"role": []string{"stranger", "friend"}[i/2%2]},
+						Ports:   httpPort,
+						Restart: workload.Never,
+					}
+					must(n.Pods.Put(s.ctx, fmt.Sprint("default/p", round, "-", i),
+						pinnedTo([]string{"w2", "n4"}[i%2], p)))(t)
 				}
 				time.Sleep(time.Duration(rng.IntN(500)) * time.Millisecond)
 				if server := s.serverOf("w1"); server != "n4" && server != "" {
@@ -63,14 +75,21 @@ func TestNoFirstPacketMeetsAStalePolicyOnAWorker(t *testing.T) {
 }
 
 func TestAPodWaitsForAWorkerThatHasLostItsServer(t *testing.T) {
-	simulate(t, withWorkers(2, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Failover: time.Minute}}), func(s *simulation) {
+	simulate(t, withWorkers(2, cluster.LocalConfig{
+		Nodes: 1,
+		Node:  cluster.Config{Failover: time.Minute},
+	}), func(s *simulation) {
 		s.startPod("default/web", "w1", webSet(1, "").Pod)
-		check(t, s.Node("n1").WaitRevision(s.ctx, must(s.Node("n1").Policies.Put(s.ctx, "default/web", onlyFriends(t)))(t)))
+		check(t, s.Node("n1").WaitRevision(s.ctx,
+			must(s.Node("n1").Policies.Put(s.ctx, "default/web", onlyFriends(t)))(t)))
 		s.Partition("w1")
 		check(t, s.Node("n1").Shutdown(s.ctx))
 		n := must(s.Start("n1"))(t)
-		must(n.Pods.Put(s.ctx, "default/friend", pinnedTo("w2", workload.Pod{Labels: clusterparts.Labels{"role": "friend"}})))(t)
-		s.within(20*time.Second, "it has an address", func() bool { return s.pod(n, "default/friend").Status.Phase != workload.Pending })
+		must(n.Pods.Put(s.ctx, "default/friend",
+			pinnedTo("w2", workload.Pod{Labels: clusterparts.Labels{"role": "friend"}})))(t)
+		s.within(20*time.Second, "it has an address", func() bool {
+			return s.pod(n, "default/friend").Status.Phase != workload.Pending
+		})
 		time.Sleep(5 * time.Second)
 		if len(s.runs()) != 1 {
 			t.Error("it runs, although w1 has a lease and cannot know it")
@@ -118,7 +137,10 @@ func TestAStalledWorkerHoldsUpOnlyWhatConcernsIt(t *testing.T) {
 	simulate(t, withWorkers(2, cluster.LocalConfig{Configure: stallDataPlane(&stalled)}), func(s *simulation) {
 		n, friend := s.Node("n1"), workload.Pod{Labels: clusterparts.Labels{"role": "friend"}}
 		must(n.Policies.Put(s.ctx, "default/web", onlyFriends(t)))(t)
-		must(n.Services.Put(s.ctx, "default/plain", clusterparts.Service{Selector: clusterparts.Labels{"app": "plain"}, Ports: webService().Ports}))(t)
+		must(n.Services.Put(s.ctx, "default/plain", clusterparts.Service{
+			Selector: clusterparts.Labels{"app": "plain"},
+			Ports:    webService().Ports,
+		}))(t)
 		s.startPod("default/web", "w1", webSet(1, "").Pod)
 		time.Sleep(time.Second)
 		stalled.Store("w1")
@@ -140,7 +162,11 @@ func TestAStalledWorkerHoldsUpOnlyWhatConcernsIt(t *testing.T) {
 
 func TestAStalledWorkerHoldsNoAddressThatWasFreedBefore(t *testing.T) {
 	var stalled atomic.Value
-	cfg := cluster.LocalConfig{Nodes: 1, Configure: stallDataPlane(&stalled), Node: cluster.Config{PodNetwork: cluster.PodNetwork{NodeBits: 3}}}
+	cfg := cluster.LocalConfig{
+		Nodes:     1,
+		Configure: stallDataPlane(&stalled),
+		Node:      cluster.Config{PodNetwork: cluster.PodNetwork{NodeBits: 3}},
+	}
 	simulate(t, withWorkers(2, cfg), func(s *simulation) {
 		for i := range 9 {
 			if i == 5 {

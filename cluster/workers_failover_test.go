@@ -41,7 +41,8 @@ func TestWorkersOutliveTheirServers(t *testing.T) {
 				t.Helper()
 				time.Sleep(3*failover + time.Duration(seed%uint64(time.Second)))
 				for key, starts := range s.startsByPod() {
-					if starts != 1 && (starts > roomStarts || !strings.Contains(key, "room")) || len(s.runs()) != 8 || s.sessionsOfWorkers() != 6 {
+					if starts != 1 && (starts > roomStarts || !strings.Contains(key, "room")) || len(s.runs()) != 8 ||
+						s.sessionsOfWorkers() != 6 {
 						t.Fatalf("after %s: starts %v; %d sessions", after, s.startsByPod(), s.sessionsOfWorkers())
 					}
 				}
@@ -76,9 +77,13 @@ func TestPodsOfADeadWorkerRunElsewhereWithinFailover(t *testing.T) {
 		s.rollOut(s.Node("n1"), "default/web", webSet(6, "1"))
 		time.Sleep(2 * failover)
 		s.Partition("w1")
-		s.within(failover, "all pods run elsewhere", func() bool { return s.runsByNode()["w2"]+s.runsByNode()["w3"] == 6 })
+		s.within(failover, "all pods run elsewhere", func() bool {
+			return s.runsByNode()["w2"]+s.runsByNode()["w3"] == 6
+		})
 		s.Heal()
-		s.within(failover, "the old copies stop", func() bool { return len(s.runs()) == 6 && s.Node("w1").Stats().Ready })
+		s.within(failover, "the old copies stop", func() bool {
+			return len(s.runs()) == 6 && s.Node("w1").Stats().Ready
+		})
 	})
 }
 
@@ -111,14 +116,21 @@ func TestAWorkerTakesTheNearestServerAndResumes(t *testing.T) {
 func TestAWorkerRebootsWithoutServers(t *testing.T) {
 	for _, keepSecrets := range []bool{false, true} {
 		tune := func(p *cluster.Parts) { p.Worker.KeepSecrets = keepSecrets }
-		cfg := withWorkers(2, cluster.LocalConfig{Nodes: 1, Dir: t.TempDir(), Node: cluster.Config{Tune: tune, Failover: 10 * time.Minute}})
+		cfg := withWorkers(2, cluster.LocalConfig{
+			Nodes: 1,
+			Dir:   t.TempDir(),
+			Node:  cluster.Config{Tune: tune, Failover: 10 * time.Minute},
+		})
 		simulate(t, cfg, func(s *simulation) {
 			n, password := s.Node("n1"), []byte("hunter2-hunter2")
 			must(n.Secrets.Put(s.ctx, "default/db", cluster.Secret{Data: map[string][]byte{"PASSWORD": password}}))(t)
 			must(n.Services.Put(s.ctx, "default/web", webService()))(t)
 			must(n.Policies.Put(s.ctx, "default/web", onlyFriends(t)))(t)
 			for name, p := range map[string]workload.Pod{
-				"web": webSet(1, "").Pod, "friend": {Labels: clusterparts.Labels{"role": "friend"}}, "stranger": {}, "room": {AtMostOne: true},
+				"web":         webSet(1, "").Pod,
+				"friend":      {Labels: clusterparts.Labels{"role": "friend"}},
+				"stranger":    {},
+				"room":        {AtMostOne: true},
 				"with-secret": {EnvFrom: []workload.EnvSource{{Secret: "db", Optional: true}}},
 			} {
 				p.StayOnNode = true
@@ -136,21 +148,27 @@ func TestAWorkerRebootsWithoutServers(t *testing.T) {
 			}
 			saved := must(os.ReadFile(filepath.Join(cfg.Dir, "w1", "worker", "share")))(t)
 			isOnDisk := bytes.Contains(saved, base64.StdEncoding.AppendEncode(nil, password))
-			if runs["room"].Name != "" || (runs["with-secret"].Name != "") != keepSecrets || isOnDisk != keepSecrets || runs["friend"].Name == "" {
+			if runs["room"].Name != "" || (runs["with-secret"].Name != "") != keepSecrets || isOnDisk != keepSecrets ||
+				runs["friend"].Name == "" {
 				t.Fatalf("%v run; the Secret is on disk: %v", slices.Collect(maps.Keys(runs)), isOnDisk)
 			}
-			if why := must(w.Share.Pods.Get(s.ctx, "default/with-secret"))(t).Value.Status.Message; strings.Contains(why, "waits for") == keepSecrets {
+			why := must(w.Share.Pods.Get(s.ctx, "default/with-secret"))(t).Value.Status.Message
+			if strings.Contains(why, "waits for") == keepSecrets {
 				t.Errorf("the pod with the Secret says %q", why)
 			}
 			must(fetchName(s.ctx, runs["friend"].Network, "web.default:http"))(t)
-			if _, err := fetchName(s.ctx, runs["stranger"].Network, "web.default:http"); !errors.Is(err, proxy.ErrDenied) {
+			if _, err := fetchName(s.ctx, runs["stranger"].Network, "web.default:http"); !errors.Is(err,
+				proxy.ErrDenied) {
 				t.Errorf("the stranger: %v", err)
 			}
-			if len(s.lookUp(w, "web.default.svc.cluster.local.")) != 1 || !strings.Contains(w.Stats().Waiting, "no server") {
+			if len(s.lookUp(w, "web.default.svc.cluster.local.")) != 1 ||
+				!strings.Contains(w.Stats().Waiting, "no server") {
 				t.Errorf("it lacks the name, or says %q", w.Stats().Waiting)
 			}
 			s.Heal()
-			s.within(2*time.Minute, "all run, and are ready", func() bool { return w.Stats().Ready && w.Stats().ReadyPods == 5 && len(s.runs()) == 5 })
+			s.within(2*time.Minute, "all run, and are ready", func() bool {
+				return w.Stats().Ready && w.Stats().ReadyPods == 5 && len(s.runs()) == 5
+			})
 			if slices.Max(slices.Collect(maps.Values(s.startsByPod()))) != 2 {
 				t.Errorf("starts: %v", s.startsByPod())
 			}

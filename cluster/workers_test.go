@@ -50,7 +50,8 @@ func (s *simulation) serverOf(worker string) string { return s.Node(worker).Stat
 func TestWorkersRunPodsBehindServices(t *testing.T) {
 	simulate(t, withWorkers(3, cluster.LocalConfig{}), func(s *simulation) {
 		n, w := s.Node("n1"), s.Node("w1")
-		if !w.IsWorker() || n.IsWorker() || w.Store != nil || w.Members != nil || w.Addr().Port() != 0 || !s.nodeStatus(n, "w1").Worker {
+		if !w.IsWorker() || n.IsWorker() || w.Store != nil || w.Members != nil || w.Addr().Port() != 0 ||
+			!s.nodeStatus(n, "w1").Worker {
 			t.Fatalf("%+v", s.nodeStatus(n, "w1"))
 		}
 		s.rollOut(n, "default/web", webSet(6, "1"))
@@ -103,7 +104,10 @@ func (s *simulation) lookUp(n *cluster.Node, name string) []mdns.RR {
 
 func TestEachServerReachesAWorkersPods(t *testing.T) {
 	run := func(ctx context.Context, r cluster.Running) error {
-		r.Agent.Started(func(_ context.Context, e runner.Exec) error { _, err := io.Copy(e.Stdout, e.Stdin); return err })
+		r.Agent.Started(func(_ context.Context, e runner.Exec) error {
+			_, err := io.Copy(e.Stdout, e.Stdin)
+			return err
+		})
 		fmt.Fprint(r.Log, "hello")
 		return servePodName(ctx, r)
 	}
@@ -113,41 +117,50 @@ func TestEachServerReachesAWorkersPods(t *testing.T) {
 	addon := cluster.Addon{Name: "greeter", Open: func(*cluster.Node) (cluster.Attachment, error) {
 		return cluster.Attachment{Serve: greet("node "), ServeWorker: greet("worker ")}, nil
 	}}
-	simulate(t, withWorkers(2, cluster.LocalConfig{Node: cluster.Config{Run: run, Addons: []cluster.Addon{addon}}}), func(s *simulation) {
-		s.startPod("default/p", "w1", workload.Pod{Ports: httpPort})
-		readAll := func(c net.Conn, err error) string {
-			check(t, err)
-			defer c.Close()
-			return string(must(io.ReadAll(c))(t))
-		}
-		for _, n := range s.Nodes()[:4] {
-			in, out := strings.Repeat("more than a window ", 1<<16), new(strings.Builder)
-			check(t, n.Exec(s.ctx, "default/p", cluster.ExecOptions{Command: []string{"cat"}, Stdin: strings.NewReader(in), Stdout: out}))
-			got := []string{s.readLog(n, "default/p", cluster.LogOptions{}), readAll(n.DialPod(s.ctx, "default/p", 8080)), readAll(n.DialAddon(s.ctx, "w1", "greeter"))}
-			if out.String() != in || !slices.Equal(got, []string{"hello", "p", "node " + n.Name()}) {
-				t.Errorf("%s gets %q, and %d of %d bytes", n.Name(), got, out.Len(), len(in))
+	simulate(t, withWorkers(2, cluster.LocalConfig{Node: cluster.Config{Run: run, Addons: []cluster.Addon{addon}}}),
+		func(s *simulation) {
+			s.startPod("default/p", "w1", workload.Pod{Ports: httpPort})
+			readAll := func(c net.Conn, err error) string {
+				check(t, err)
+				defer c.Close()
+				return string(must(io.ReadAll(c))(t))
 			}
-		}
-		w := s.Node("w2")
-		if got := readAll(w.DialAddon(s.ctx, "", "greeter")); got != "worker w2" {
-			t.Errorf("its server says %q", got)
-		}
-		for _, to := range [][2]string{{"w1", "greeter"}, {"n1", "greeter"}, {"", "other"}} {
-			if _, err := w.DialAddon(s.ctx, to[0], to[1]); !errors.Is(err, raftstore.ErrDenied) {
-				t.Errorf("a worker dials %q: %v", to, err)
+			for _, n := range s.Nodes()[:4] {
+				in, out := strings.Repeat("more than a window ", 1<<16), new(strings.Builder)
+				check(t, n.Exec(s.ctx, "default/p", cluster.ExecOptions{
+					Command: []string{"cat"},
+					Stdin:   strings.NewReader(in),
+					Stdout:  out,
+				}))
+				got := []string{
+					s.readLog(n, "default/p", cluster.LogOptions{}),
+					readAll(n.DialPod(s.ctx, "default/p", 8080)),
+					readAll(n.DialAddon(s.ctx, "w1", "greeter")),
+				}
+				if out.String() != in || !slices.Equal(got, []string{"hello", "p", "node " + n.Name()}) {
+					t.Errorf("%s gets %q, and %d of %d bytes", n.Name(), got, out.Len(), len(in))
+				}
 			}
-		}
-		if _, err := w.Logs(s.ctx, "default/p", cluster.LogOptions{}); err == nil {
-			t.Error("a worker reads the log of another's pod")
-		}
-		for _, path := range []string{"/", "/state.json", "/metrics", "/readyz"} {
-			answer := httptest.NewRecorder()
-			s.Node("w1").Handler().ServeHTTP(answer, httptest.NewRequest("GET", path, nil))
-			if answer.Code != 200 {
-				t.Errorf("%s: %d %s", path, answer.Code, answer.Body)
+			w := s.Node("w2")
+			if got := readAll(w.DialAddon(s.ctx, "", "greeter")); got != "worker w2" {
+				t.Errorf("its server says %q", got)
 			}
-		}
-	})
+			for _, to := range [][2]string{{"w1", "greeter"}, {"n1", "greeter"}, {"", "other"}} {
+				if _, err := w.DialAddon(s.ctx, to[0], to[1]); !errors.Is(err, raftstore.ErrDenied) {
+					t.Errorf("a worker dials %q: %v", to, err)
+				}
+			}
+			if _, err := w.Logs(s.ctx, "default/p", cluster.LogOptions{}); err == nil {
+				t.Error("a worker reads the log of another's pod")
+			}
+			for _, path := range []string{"/", "/state.json", "/metrics", "/readyz"} {
+				answer := httptest.NewRecorder()
+				s.Node("w1").Handler().ServeHTTP(answer, httptest.NewRequest("GET", path, nil))
+				if answer.Code != 200 {
+					t.Errorf("%s: %d %s", path, answer.Code, answer.Body)
+				}
+			}
+		})
 }
 
 func TestAWorkerHearsOnlyOfServicesInItsScope(t *testing.T) {
@@ -167,14 +180,16 @@ func TestAWorkerHearsOnlyOfServicesInItsScope(t *testing.T) {
 		s.rollOut(n, "default/unselected", set)
 		time.Sleep(time.Minute)
 		if w.Stats().Worker.ReceivedBytes != before || s.Node("w4").Stats().Dialer.Services != 1 {
-			t.Errorf("w1 has got %d bytes of what others do; w4 has %+v", w.Stats().Worker.ReceivedBytes-before, s.Node("w4").Stats().Dialer)
+			t.Errorf("w1 has got %d bytes of what others do; w4 has %+v",
+				w.Stats().Worker.ReceivedBytes-before, s.Node("w4").Stats().Dialer)
 		}
 		must(fetchName(s.ctx, w.Dialer, "web.shop:http"))(t)
 		if addrs := s.lookUp(s.Node("w3"), "web.shop.svc.cluster.local."); len(addrs) != 1 {
 			t.Errorf("the name has %v", addrs)
 		}
 		for i := range 2000 {
-			if _, err := fetchName(s.ctx, w.Dialer, fmt.Sprintf("web.made-up-%d.svc:http", i)); !errors.Is(err, proxy.ErrNoService) {
+			_, err := fetchName(s.ctx, w.Dialer, fmt.Sprintf("web.made-up-%d.svc:http", i))
+			if !errors.Is(err, proxy.ErrNoService) {
 				t.Fatal(err)
 			}
 		}
@@ -200,15 +215,18 @@ func TestAWorkersCallsHaveItsPermissions(t *testing.T) {
 		r := s.startPod("default/p", "w1", workload.Pod{})
 		expect := func(want error, key string) {
 			t.Helper()
-			if _, err := table.NewOn[int](r.KV, "/rooms/").Put(s.ctx, key, 1, raftstore.If(r.Fence)); !errors.Is(err, want) {
+			_, err := table.NewOn[int](r.KV, "/rooms/").Put(s.ctx, key, 1, raftstore.If(r.Fence))
+			if !errors.Is(err, want) {
 				t.Errorf("%s: %v, want %v", key, err, want)
 			}
 		}
 		expect(raftstore.ErrDenied, "w1/a")
-		check(t, n.WaitRevision(s.ctx, must(n.Nodes.Put(s.ctx, "w1", cluster.NodeInfo{Labels: clusterparts.Labels{"trusted": "yes"}}))(t)))
+		check(t, n.WaitRevision(s.ctx,
+			must(n.Nodes.Put(s.ctx, "w1", cluster.NodeInfo{Labels: clusterparts.Labels{"trusted": "yes"}}))(t)))
 		expect(nil, "w1/a")
 		expect(raftstore.ErrDenied, "w2/a")
-		if rooms := must(clusterparts.Collect(s.ctx, table.NewOn[int](w.KV, "/rooms/").Watch))(t); len(rooms) != 1 || r.Store != nil {
+		rooms := must(clusterparts.Collect(s.ctx, table.NewOn[int](w.KV, "/rooms/").Watch))(t)
+		if len(rooms) != 1 || r.Store != nil {
 			t.Errorf("%v", rooms)
 		}
 		must(w.Pods.Get(s.ctx, "default/p"))(t)
@@ -225,15 +243,21 @@ func TestAWorkersCallsHaveItsPermissions(t *testing.T) {
 func TestAWorkerKeepsItsTaintsAndGetsNoProtectedLabels(t *testing.T) {
 	cfg := cluster.Config{
 		Taints: []scheduler.Taint{{Key: "edge", Effect: scheduler.NoSchedule}},
-		Labels: clusterparts.Labels{"gpu": "yes", clusterparts.LabelZone: "a", "node-role.kubernetes.io/db": "", "corp.example/pci": "yes"},
-		Tune:   func(p *cluster.Parts) { p.Workers.ProtectedLabels = []string{"corp.example/"} },
+		Labels: clusterparts.Labels{
+			"gpu":                        "yes",
+			clusterparts.LabelZone:       "a",
+			"node-role.kubernetes.io/db": "",
+			"corp.example/pci":           "yes",
+		},
+		Tune: func(p *cluster.Parts) { p.Workers.ProtectedLabels = []string{"corp.example/"} },
 	}
 	simulate(t, withWorkers(1, cluster.LocalConfig{Nodes: 1, Node: cfg}), func(s *simulation) {
 		check(t, s.Node("w1").SetAttributes(func(a *membership.Attributes) { a.Taints, a.Labels["gpu"] = nil, "no" }))
 		time.Sleep(time.Second)
 		i := must(s.Node("n1").Nodes.Get(s.ctx, "w1"))(t).Value
 		labels, refused := i.AllLabels(), i.Status.Warnings[state.LabelsRefused]
-		if len(i.ForScheduler().Taints) != 1 || labels["gpu"] != "no" || labels[clusterparts.LabelZone] != "a" || labels["corp.example/pci"] != "" ||
+		if len(i.ForScheduler().Taints) != 1 || labels["gpu"] != "no" || labels[clusterparts.LabelZone] != "a" ||
+			labels["corp.example/pci"] != "" ||
 			!strings.HasSuffix(refused, "corp.example/pci, node-role.kubernetes.io/db") {
 			t.Errorf("%+v", i)
 		}
@@ -243,7 +267,12 @@ func TestAWorkerKeepsItsTaintsAndGetsNoProtectedLabels(t *testing.T) {
 func TestAWorkerIsPromotedAndDemotedUnderItsPods(t *testing.T) {
 	runtime, token := &containers{}, ""
 	configure := func(c *cluster.Config) { c.Token, c.Learner = cmp.Or(token, c.Token), false }
-	cfg := withWorkers(1, cluster.LocalConfig{Nodes: 2, Dir: t.TempDir(), Node: cluster.Config{Run: runtime.Run}, Configure: configure})
+	cfg := withWorkers(1, cluster.LocalConfig{
+		Nodes:     2,
+		Dir:       t.TempDir(),
+		Node:      cluster.Config{Run: runtime.Run},
+		Configure: configure,
+	})
 	simulate(t, cfg, func(s *simulation) {
 		n := s.Node("n1")
 		s.rollOut(n, "default/a", workload.Set{Replicas: 3})
@@ -253,8 +282,12 @@ func TestAWorkerIsPromotedAndDemotedUnderItsPods(t *testing.T) {
 			w := must(s.Start("w1"))(t)
 			s.within(failover, "it is back", func() bool { return w.Stats().Ready })
 			time.Sleep(time.Minute)
-			keys := slices.DeleteFunc(must(n.Credentials.List(s.ctx))(t), func(c state.Credential) bool { return c.Name != "w1" || c.Token || c.Revoked })
-			if _, created := runtime.counts(); created != 3 || len(s.runs()) != 3 || len(n.Store.Peers()) != peers || len(keys) != 1 || keys[0].Role != role {
+			keys := slices.DeleteFunc(must(n.Credentials.List(s.ctx))(t), func(c state.Credential) bool {
+				return c.Name != "w1" || c.Token || c.Revoked
+			})
+			_, created := runtime.counts()
+			if created != 3 || len(s.runs()) != 3 || len(n.Store.Peers()) != peers || len(keys) != 1 ||
+				keys[0].Role != role {
 				t.Errorf("as a %s: %d pods were started; peers %v; keys %v", role, created, n.Store.Peers(), keys)
 			}
 		}

@@ -40,17 +40,27 @@ func TestAnswered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
-		_, up := startUpstream(t, n, "up", "com.", map[string]string{"www.example": "192.0.2.1", `w\ w.example`: "192.0.2.2", "closed.example": "192.0.2.3", "other": "192.0.2.4", "stuck.example": "192.0.2.5"})
+		_, up := startUpstream(t, n, "up", "com.", map[string]string{
+			"www.example":    "192.0.2.1",
+			`w\ w.example`:   "192.0.2.2",
+			"closed.example": "192.0.2.3",
+			"other":          "192.0.2.4",
+			"stuck.example":  "192.0.2.5",
+		})
 		z := webZone(t)
 		if err := errors.Join(z.Set("www", Record{Type: "A", Data: "192.0.2.6", TTL: time.Minute}),
-			z.Set("text", Record{Type: "TXT", Data: "x"}), z.Set("web2", Record{Type: "CNAME", Data: "www"})); err != nil {
+			z.Set("text", Record{Type: "TXT", Data: "x"}),
+			z.Set("web2", Record{Type: "CNAME", Data: "www"})); err != nil {
 			t.Fatal(err)
 		}
 		var got hookCalls
 		srv := serveInMemory(t, n, Config{
-			Recursion: hostPrefix(n.Host("friend")), Routes: map[string]Source{"cluster.local": z, ".": startForwarder(t, n, up)},
+			Recursion:     hostPrefix(n.Host("friend")),
+			Routes:        map[string]Source{"cluster.local": z, ".": startForwarder(t, n, up)},
 			AnsweredNames: []string{"Example.com", "cluster.local."},
-			Answered: func(ctx context.Context, client netip.Addr, name string, addrs []netip.Addr, ttl time.Duration) error {
+			Answered: func(
+				ctx context.Context, client netip.Addr, name string, addrs []netip.Addr, ttl time.Duration,
+			) error {
 				if name == "stuck.example.com." {
 					<-ctx.Done()
 					return ctx.Err()
@@ -75,7 +85,8 @@ func TestAnswered(t *testing.T) {
 				before := time.Now()
 				m := askFrom(t, n, "friend", questionA(c.name))
 				told := got.drain()
-				if m == nil || len(told) > 0 && len(m.Answer) == 0 || len(told) > 0 != (c.told != "") || len(told) > 0 && (told[0] != friend+" "+c.told && told[0] != friend+c.told || len(told) > 1) {
+				if m == nil || len(told) > 0 && len(m.Answer) == 0 || len(told) > 0 != (c.told != "") ||
+					len(told) > 0 && (told[0] != friend+" "+c.told && told[0] != friend+c.told || len(told) > 1) {
 					t.Errorf("%s: %q %v", c.name, told, m)
 				}
 				if waited := time.Since(before) >= time.Second/10; waited != (c.told != "") {
@@ -83,7 +94,8 @@ func TestAnswered(t *testing.T) {
 				}
 			}
 		}
-		if m := askFrom(t, n, "friend", questionA("closed.example.com.")); m == nil || m.Rcode != mdns.RcodeServerFailure || len(m.Answer) > 0 {
+		m := askFrom(t, n, "friend", questionA("closed.example.com."))
+		if m == nil || m.Rcode != mdns.RcodeServerFailure || len(m.Answer) > 0 {
 			t.Errorf("the firewall did not open: %v", m)
 		}
 
@@ -99,7 +111,8 @@ func TestAnswered(t *testing.T) {
 		wg.Wait()
 		time.Sleep(time.Second)
 		st := srv.Stats()
-		if asked, failed := st.UDP-before.UDP-1, st.ServFail-before.ServFail; asked <= hookWorkers || failed != asked || st.Waiting != 0 {
+		if asked, failed := st.UDP-before.UDP-1, st.ServFail-before.ServFail; asked <= hookWorkers || failed != asked ||
+			st.Waiting != 0 {
 			t.Errorf("%d of %d are told, %d wait", failed, asked, st.Waiting)
 		}
 		go askFrom(t, n, "friend", questionA("stuck.example.com."))
@@ -117,10 +130,13 @@ func TestAnsweredOverTCP(t *testing.T) {
 			t.Fatal(err)
 		}
 		var told []netip.Addr
-		srv := serveInMemory(t, n, Config{Routes: map[string]Source{".": z}, Answered: func(_ context.Context, _ netip.Addr, _ string, addrs []netip.Addr, _ time.Duration) error {
-			told = addrs
-			return nil
-		}})
+		srv := serveInMemory(t, n, Config{
+			Routes: map[string]Source{".": z},
+			Answered: func(_ context.Context, _ netip.Addr, _ string, addrs []netip.Addr, _ time.Duration) error {
+				told = addrs
+				return nil
+			},
+		})
 		defer srv.Close()
 		c := dialInMemory(t, n)
 		defer c.Close()

@@ -12,16 +12,16 @@ import (
 	mdns "github.com/miekg/dns"
 )
 
-// asyncSource is a source whose answers may take time. Its replies are complete messages without an OPT record. Their ID and
-// the case of their question do not matter; their flags, except RD and CD, are passed on to the client.
+// asyncSource is a source whose answers may take time. Its replies are complete messages without an OPT record. Their
+// ID and the case of their question do not matter; their flags, except RD and CD, are passed on to the client.
 type asyncSource interface {
 	Source
 
 	// lookupCached appends the reply to dst if it is available immediately.
 	lookupCached(dst []byte, q question) ([]byte, bool)
 
-	// resolveAsync calls done once, from any goroutine, with the reply or with nil on failure. done owns the reply until it
-	// returns. The call may be omitted if the server is stopping.
+	// resolveAsync calls done once, from any goroutine, with the reply or with nil on failure. done owns the reply
+	// until it returns. The call may be omitted if the server is stopping.
 	resolveAsync(s *Server, q question, done func(reply []byte))
 }
 
@@ -55,8 +55,8 @@ type pendingQuery struct {
 	send  func(reply []byte) // must not retain reply
 }
 
-// deferReply arranges for w's last request to be answered later: after its fetch, when its source has replied or, if reply is
-// not nil, when the hook releases it.
+// deferReply arranges for w's last request to be answered later: after its fetch, when its source has replied or, if
+// reply is not nil, when the hook releases it.
 func (s *Server) deferReply(w *worker, reply []byte, from netip.AddrPort, tcp bool, send func(reply []byte)) {
 	l := &pendingQuery{query: *w.q, s: s, from: from, tcp: tcp, limit: w.replyLimit(w.q.size, tcp), send: send}
 	l.request, l.name = bytes.Clone(l.request[:l.end]), bytes.Clone(l.name)
@@ -118,7 +118,13 @@ func relayReply(q *query, reply []byte, limit, maxUDP int) []byte {
 		limit -= optLen
 	}
 	reply = forward.Truncate(reply, limit)
-	p = replyWriter{q: q, out: reply, maxUDP: maxUDP, flags: binary.BigEndian.Uint16(reply[2:]) & (flagAuthoritative | flagTruncated | flagAvailable | flagAuthentic | 0xf)}
+	p = replyWriter{
+		q:      q,
+		out:    reply,
+		maxUDP: maxUDP,
+		flags: binary.BigEndian.Uint16(reply[2:]) & (flagAuthoritative | flagTruncated | flagAvailable |
+			flagAuthentic | 0xf),
+	}
 	if !q.do && q.request[3]&flagAuthentic == 0 { // the client did not ask for AD (RFC 6840, section 5.8)
 		p.flags &^= flagAuthentic
 	}

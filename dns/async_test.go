@@ -53,7 +53,10 @@ func TestAsyncSources(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
-		srv := serveInMemory(t, n, Config{Routes: map[string]Source{"cluster.local": webZone(t), ".": &slowSource{records: 100}}, Recursion: hostPrefix(n.Host("friend"))})
+		srv := serveInMemory(t, n, Config{
+			Routes:    map[string]Source{"cluster.local": webZone(t), ".": &slowSource{records: 100}},
+			Recursion: hostPrefix(n.Host("friend")),
+		})
 		from := time.Now()
 		var wg sync.WaitGroup
 		for i := range 100 {
@@ -67,8 +70,10 @@ func TestAsyncSources(t *testing.T) {
 					q.SetEdns0(700, i%8 > 3)
 				}
 				m := askFrom(t, n, "friend", q)
-				if m == nil || !m.Truncated || len(m.Answer) < 20 || m.Question[0].Name != name || m.Answer[0].Header().Ttl != 7 ||
-					!m.RecursionAvailable || m.Authoritative || (m.IsEdns0() != nil) != (i%4 > 1) || m.IsEdns0() != nil && m.IsEdns0().Do() != (i%8 > 3) {
+				if m == nil || !m.Truncated || len(m.Answer) < 20 || m.Question[0].Name != name ||
+					m.Answer[0].Header().Ttl != 7 ||
+					!m.RecursionAvailable || m.Authoritative || (m.IsEdns0() != nil) != (i%4 > 1) ||
+					m.IsEdns0() != nil && m.IsEdns0().Do() != (i%8 > 3) {
 					t.Errorf("%s: %v", name, m)
 				}
 			})
@@ -84,7 +89,8 @@ func TestAsyncSources(t *testing.T) {
 		if took := time.Since(from); took > 600*time.Millisecond || srv.Stats().Waiting != 0 {
 			t.Errorf("took %v, %d wait", took, srv.Stats().Waiting)
 		}
-		if m := askFrom(t, n, "friend", questionA("broken.example.com.")); m == nil || m.Rcode != mdns.RcodeServerFailure {
+		m := askFrom(t, n, "friend", questionA("broken.example.com."))
+		if m == nil || m.Rcode != mdns.RcodeServerFailure {
 			t.Errorf("no answer to be had: %v", m)
 		}
 		for _, name := range []string{"www.example.com.", "w w.example.com."} {
@@ -102,7 +108,10 @@ func TestAsyncSources(t *testing.T) {
 func TestAsyncSourcesOverTCP(t *testing.T) {
 	leak.Check(t)
 	asked := make(chan question, 3)
-	srv, err := Open(Config{Routes: map[string]Source{".": &slowSource{records: 200, asked: asked}}, Recursion: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+	srv, err := Open(Config{
+		Routes:    map[string]Source{".": &slowSource{records: 200, asked: asked}},
+		Recursion: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -112,7 +121,8 @@ func TestAsyncSourcesOverTCP(t *testing.T) {
 	if m := exchange(t, srv, "tcp", q); len(m.Answer) != 200 || m.Truncated || !m.CheckingDisabled {
 		t.Errorf("%v", m)
 	}
-	if got := <-asked; string(got.name) != "\x03www\x07example\x03com\x00" || got.qtype != mdns.TypeA || !got.do || !got.cd {
+	got := <-asked
+	if string(got.name) != "\x03www\x07example\x03com\x00" || got.qtype != mdns.TypeA || !got.do || !got.cd {
 		t.Errorf("asked %+v", got)
 	}
 	if m := exchange(t, srv, "udp", q); !m.Truncated || len(m.Answer) < 70 {

@@ -44,8 +44,8 @@ func TestLookup(t *testing.T) {
 	fmt.Println(strings.Join(all, "\n"))
 }
 
-// Real stub resolvers find services and upstream names as they would in a pod: with a search list, ndots:5, both families at
-// once, and TCP for long answers. musl 1.2.3 and older have no TCP fallback.
+// Real stub resolvers find services and upstream names as they would in a pod: with a search list, ndots:5, both
+// families at once, and TCP for long answers. musl 1.2.3 and older have no TCP fallback.
 func TestClients(t *testing.T) {
 	for _, tool := range []string{"getent", "unshare", "mount", "musl-gcc"} {
 		if _, err := exec.LookPath(tool); err != nil {
@@ -53,12 +53,16 @@ func TestClients(t *testing.T) {
 		}
 	}
 	dir := t.TempDir()
-	conf, source, musl := filepath.Join(dir, "resolv.conf"), filepath.Join(dir, "lookup.c"), filepath.Join(dir, "lookup")
+	conf := filepath.Join(dir, "resolv.conf")
+	source := filepath.Join(dir, "lookup.c")
+	musl := filepath.Join(dir, "lookup")
 	const text = "nameserver 127.0.0.1\nsearch shop.svc.cluster.local svc.cluster.local cluster.local\noptions ndots:5 timeout:10\n"
-	if err := errors.Join(os.WriteFile(conf, []byte(text), 0o644), os.WriteFile(source, []byte(lookupC), 0o644)); err != nil {
+	if err := errors.Join(os.WriteFile(conf, []byte(text), 0o644),
+		os.WriteFile(source, []byte(lookupC), 0o644)); err != nil {
 		t.Fatal(err)
 	}
-	if out, err := exec.CommandContext(t.Context(), "musl-gcc", "-static", "-o", musl, source).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "musl-gcc", "-static", "-o", musl,
+		source).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	self, err := os.Executable()
@@ -68,11 +72,17 @@ func TestClients(t *testing.T) {
 
 	node := nstest.New(t).Host("node")
 	z := newZone(t, ZoneConfig{Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}})
-	if err := z.Apply([]clusterparts.Service{webService("10.0.0.1", "fd00::1"), headlessService(200), {Namespace: "shop", Name: "away", ExternalName: "www.example.com"}}); err != nil {
+	err = z.Apply([]clusterparts.Service{
+		webService("10.0.0.1", "fd00::1"),
+		headlessService(200),
+		{Namespace: "shop", Name: "away", ExternalName: "www.example.com"},
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
 	world := newZone(t, ZoneConfig{Origin: "com."})
-	if err := errors.Join(world.Set("www.example", Record{Type: "A", Data: "192.0.2.1"}, Record{Type: "AAAA", Data: "2001:db8::1"}), world.Sync(0)); err != nil {
+	if err := errors.Join(world.Set("www.example", Record{Type: "A", Data: "192.0.2.1"},
+		Record{Type: "AAAA", Data: "2001:db8::1"}), world.Sync(0)); err != nil {
 		t.Fatal(err)
 	}
 	var srv *Server
@@ -91,7 +101,11 @@ func TestClients(t *testing.T) {
 		for _, o := range z.Origins() {
 			routes[o] = z
 		}
-		srv, err = Open(Config{Listen: []string{"127.0.0.1:53"}, Routes: routes, Recursion: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+		srv, err = Open(Config{
+			Listen:    []string{"127.0.0.1:53"},
+			Routes:    routes,
+			Recursion: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
+		})
 		return err
 	}); err != nil {
 		t.Fatal(err)
@@ -122,8 +136,12 @@ func TestClients(t *testing.T) {
 			return slices.Compact(addrs)
 		}
 		for name, want := range map[string]string{
-			"web": "10.0.0.1 fd00::1", "web.shop": "10.0.0.1 fd00::1", "web.shop.svc": "10.0.0.1 fd00::1", "WEB.shop.svc.cluster.local.": "10.0.0.1 fd00::1",
-			"www.example.com": "192.0.2.1 2001:db8::1", "away": "192.0.2.1 2001:db8::1",
+			"web":                         "10.0.0.1 fd00::1",
+			"web.shop":                    "10.0.0.1 fd00::1",
+			"web.shop.svc":                "10.0.0.1 fd00::1",
+			"WEB.shop.svc.cluster.local.": "10.0.0.1 fd00::1",
+			"www.example.com":             "192.0.2.1 2001:db8::1",
+			"away":                        "192.0.2.1 2001:db8::1",
 		} {
 			if got := strings.Join(found(name), " "); got != want {
 				t.Errorf("%s, %s: %s", client, name, got)
@@ -164,10 +182,15 @@ func TestCommandLineClients(t *testing.T) {
 			name, kind string
 			answers    int
 		}{
-			{"web.shop.svc.cluster.local", "A", 1}, {"web.shop.svc.cluster.local", "AAAA", 0}, {"none.shop.svc.cluster.local", "A", 0},
+			{"web.shop.svc.cluster.local", "A", 1},
+			{"web.shop.svc.cluster.local", "AAAA", 0},
+			{"none.shop.svc.cluster.local", "A", 0},
 			{"db.shop.svc.cluster.local", "A", 200}, // TC, then TCP
-			{"_peer._tcp.db.shop.svc.cluster.local", "SRV", 200}, {"3.0.1.10.in-addr.arpa", "PTR", 1}, {"cluster.local", "SOA", 1},
-			{"dns-version.cluster.local", "TXT", 1}, {"cluster.local", "ANY", 1},
+			{"_peer._tcp.db.shop.svc.cluster.local", "SRV", 200},
+			{"3.0.1.10.in-addr.arpa", "PTR", 1},
+			{"cluster.local", "SOA", 1},
+			{"dns-version.cluster.local", "TXT", 1},
+			{"cluster.local", "ANY", 1},
 		} {
 			all := append(slices.Clone(args), c.name, c.kind)
 			if client == "drill" && c.answers == 200 {

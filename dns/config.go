@@ -17,16 +17,16 @@ import (
 
 // Config configures a [Server]. Only Routes is required.
 type Config struct {
-	// Listen lists the host:port addresses to listen on, each for UDP and TCP. An empty host means all local addresses; port
-	// 0 picks a port that is free for both protocols. Default "127.0.0.1:0".
+	// Listen lists the host:port addresses to listen on, each for UDP and TCP. An empty host means all local addresses;
+	// port 0 picks a port that is free for both protocols. Default "127.0.0.1:0".
 	Listen []string
 
-	// FreeBind allows addresses in Listen that the machine does not have yet, such as one that moves between machines. It needs
-	// Linux, and has no effect on a Network. Default false: Open fails for such an address.
+	// FreeBind allows addresses in Listen that the machine does not have yet, such as one that moves between machines.
+	// It needs Linux, and has no effect on a Network. Default false: Open fails for such an address.
 	FreeBind bool
 
-	// Routes maps domains to sources. A query goes to the longest domain that contains its name, and gets REFUSED if there
-	// is none. At least one route is required.
+	// Routes maps domains to sources. A query goes to the longest domain that contains its name, and gets REFUSED if
+	// there is none. At least one route is required.
 	Routes map[string]Source
 
 	// Clients lists the networks that may send queries; others get REFUSED. Default all.
@@ -36,25 +36,26 @@ type Config struct {
 	// because open resolvers are abused for attacks.
 	Recursion []netip.Prefix
 
-	// View selects the names that a client can see. It is called concurrently, before the lookup for each request. It must
-	// not block, and should reuse its Views. If it is nil or returns nil, the client sees everything.
+	// View selects the names that a client can see. It is called concurrently, before the lookup for each request. It
+	// must not block, and should reuse its Views. If it is nil or returns nil, the client sees everything.
 	View func(client netip.Addr) *View
 
-	// Answered is called before the server sends addresses that come from a [Forwarder] or from static records, and not from
-	// services or pods, so that a firewall can allow them first. name is the query name, even if it is a CNAME, in lower
-	// case with the trailing dot. ttl is how long the client may cache the addresses.
+	// Answered is called before the server sends addresses that come from a [Forwarder] or from static records, and not
+	// from services or pods, so that a firewall can allow them first. name is the query name, even if it is a CNAME, in
+	// lower case with the trailing dot. ttl is how long the client may cache the addresses.
 	//
-	// Up to 64 calls run concurrently. ctx ends one second after the answer was queued, and the function must return then.
-	// The client gets SERVFAIL if the function returns an error or could not be called within that second. Default none.
+	// Up to 64 calls run concurrently. ctx ends one second after the answer was queued, and the function must return
+	// then. The client gets SERVFAIL if the function returns an error or could not be called within that second.
+	// Default none.
 	Answered func(ctx context.Context, client netip.Addr, name string, addrs []netip.Addr, ttl time.Duration) error
 
 	// AnsweredNames limits Answered to these domains and their subdomains. Default all.
 	AnsweredNames []string
 
 	// RateLimit is the number of UDP responses per second that a client network (an IPv4 /24 or IPv6 /56) gets in each
-	// class: answers, NODATA, NXDOMAIN, and each error code. It mitigates reflection attacks. Above the limit every second
-	// response is truncated, so that a real client retries over TCP, and the others are dropped. Default 0: no limit; up to
-	// 1,000,000.
+	// class: answers, NODATA, NXDOMAIN, and each error code. It mitigates reflection attacks. Above the limit every
+	// second response is truncated, so that a real client retries over TCP, and the others are dropped. Default 0: no
+	// limit; up to 1,000,000.
 	RateLimit int
 
 	// MaxUDP is the maximum size of a UDP response in bytes. Default 1232 (DNS flag day 2020); 512 to 4096.
@@ -67,8 +68,8 @@ type Config struct {
 	// TCPIdle is the idle timeout of TCP connections. Default 10 s; 100 ms to 1 h.
 	TCPIdle time.Duration
 
-	// LameDuck is how long Shutdown keeps serving while [Server.Ready] is false, so that load balancers can move clients
-	// elsewhere. Default 0; up to 10 min.
+	// LameDuck is how long Shutdown keeps serving while [Server.Ready] is false, so that load balancers can move
+	// clients elsewhere. Default 0; up to 10 min.
 	LameDuck time.Duration
 
 	// QueryLog gets a line for one in QueryLogEvery answers. A handler that blocks delays the answers. Default none.
@@ -117,7 +118,11 @@ func newServer(cfg *Config) (*Server, error) {
 		s.router.addSuffix(canonicalName(name), source)
 	}
 	if cfg.Answered != nil {
-		s.hook = &answerHook{answered: cfg.Answered, names: newSuffixTable[bool](), queue: make(chan heldAnswer, hookQueueLen)}
+		s.hook = &answerHook{
+			answered: cfg.Answered,
+			names:    newSuffixTable[bool](),
+			queue:    make(chan heldAnswer, hookQueueLen),
+		}
 		if len(cfg.AnsweredNames) == 0 {
 			cfg.AnsweredNames = []string{"."}
 		}

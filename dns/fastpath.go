@@ -8,8 +8,9 @@ import (
 	mdns "github.com/miekg/dns"
 )
 
-// The fast path answers ordinary queries about services directly from their packed records, without a general parser and
-// without allocating. It must give the same answers as the slow path (slowpath.go), to which it leaves all rare cases.
+// The fast path answers ordinary queries about services directly from their packed records, without a general parser
+// and without allocating. It must give the same answers as the slow path (slowpath.go), to which it leaves all rare
+// cases.
 
 // answerFast answers p's query. It returns false if the slow path must do so.
 func (z *Zone) answerFast(p *replyWriter) bool {
@@ -40,8 +41,8 @@ func (z *Zone) answerFast(p *replyWriter) bool {
 	return true
 }
 
-// serviceBucket returns the hash bucket that a query for name will read, or nil if name does not have the form of a service
-// name.
+// serviceBucket returns the hash bucket that a query for name will read, or nil if name does not have the form of a
+// service name.
 func (z *Zone) serviceBucket(name []byte) *hashBucket[serviceRecord] {
 	name, ok := cutOrigin(name, z.origin)
 	name, svc := bytes.CutSuffix(name, []byte(".svc"))
@@ -61,8 +62,8 @@ func cutOrigin(name []byte, origin string) ([]byte, bool) {
 	return name[:n], true
 }
 
-// answerFastService answers for a name relative to the origin. found reports whether the name exists; ok is false if the slow path
-// must decide.
+// answerFastService answers for a name relative to the origin. found reports whether the name exists; ok is false if
+// the slow path must decide.
 func (z *Zone) answerFastService(p *replyWriter, name []byte) (found, ok bool) {
 	dot := bytes.LastIndexByte(name, '.')
 	switch string(name[dot+1:]) {
@@ -136,7 +137,9 @@ func (z *Zone) answerFastSRV(p *replyWriter, r *serviceRecord, name, proto []byt
 		return total > 0
 	}
 	from, at := int(binary.BigEndian.Uint16(p.q.request)), len(p.out)
-	if !r.eachSRVTarget(name, proto, from, func(q *namedPort, i int) bool { return z.addSRVRecord(p, r, q.number, i, srvWeight(total)) }) {
+	if !r.eachSRVTarget(name, proto, from, func(q *namedPort, i int) bool {
+		return z.addSRVRecord(p, r, q.number, i, srvWeight(total))
+	}) {
 		p.flags |= flagTruncated
 		return true
 	}
@@ -146,7 +149,8 @@ func (z *Zone) answerFastSRV(p *replyWriter, r *serviceRecord, name, proto []byt
 		at += 12 + int(binary.BigEndian.Uint16(p.out[at+10:]))
 		return ok
 	}) {
-		p.out, p.counts[additionalSection] = p.out[:end], 0 // omitting additional records does not set TC (RFC 2181, section 9)
+		// Omitting additional records does not set TC (RFC 2181, section 9).
+		p.out, p.counts[additionalSection] = p.out[:end], 0
 	}
 	return true
 }
@@ -172,7 +176,8 @@ func (z *Zone) addSRVRecord(p *replyWriter, r *serviceRecord, number uint16, i i
 	return p.endRecord(answerSection, begin, data)
 }
 
-// addTargetAddrs adds the addresses of an SRV target as additional records. name is the offset of the target in the message.
+// addTargetAddrs adds the addresses of an SRV target as additional records. name is the offset of the target in the
+// message.
 func (z *Zone) addTargetAddrs(p *replyWriter, r *serviceRecord, i, name int) bool {
 	addrs := r.vipAddrs()
 	if r.kind == kindHeadless {

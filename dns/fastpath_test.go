@@ -33,11 +33,13 @@ func checkPathsAgree(t interface{ Fatalf(string, ...any) }, r *testResponder, re
 	if f.MsgHdr != s.MsgHdr || !slices.Equal(f.Question, s.Question) {
 		t.Fatalf("fast path: %v\nslow path: %v", &f, &s)
 	}
-	// Truncated answers may contain different records. Additional records are all present or all absent, and the paths may
-	// reach the limit a few bytes apart.
-	if !f.Truncated && !slices.Equal(recordLines(f.Answer), recordLines(s.Answer)) || f.Truncated && len(f.Answer) != len(s.Answer) ||
+	// Truncated answers may contain different records. Additional records are all present or all absent, and the paths
+	// may reach the limit a few bytes apart.
+	if !f.Truncated && !slices.Equal(recordLines(f.Answer), recordLines(s.Answer)) ||
+		f.Truncated && len(f.Answer) != len(s.Answer) ||
 		!slices.Equal(recordLines(f.Ns), recordLines(s.Ns)) ||
-		!slices.Equal(recordLines(f.Extra), recordLines(s.Extra)) && max(len(fast), len(slow)) < r.replyLimit(minUDPSize, c.tcp)-100 {
+		!slices.Equal(recordLines(f.Extra), recordLines(s.Extra)) &&
+			max(len(fast), len(slow)) < r.replyLimit(minUDPSize, c.tcp)-100 {
 		t.Fatalf("fast path: %v\nslow path: %v", &f, &s)
 	}
 }
@@ -71,28 +73,43 @@ func someAddr(t *rapid.T) netip.Addr {
 
 func someService(t *rapid.T) clusterparts.Service {
 	s := clusterparts.Service{
-		Namespace: someNames.Draw(t, "namespace"), Name: someNames.Draw(t, "name"), Headless: rapid.Bool().Draw(t, "headless"),
-		Distribution: rapid.SampledFrom([]clusterparts.Distribution{"", clusterparts.PreferSameZone}).Draw(t, "distribution"),
+		Namespace: someNames.Draw(t, "namespace"),
+		Name:      someNames.Draw(t, "name"),
+		Headless:  rapid.Bool().Draw(t, "headless"),
+		Distribution: rapid.SampledFrom([]clusterparts.Distribution{
+			"", clusterparts.PreferSameZone,
+		}).Draw(t, "distribution"),
 	}
 	if rapid.IntRange(0, 9).Draw(t, "external") == 0 {
-		s.ExternalName = rapid.SampledFrom([]string{"www.example.com", "web.a.svc.cluster.local", "a.a.svc.cluster.local"}).Draw(t, "alias")
+		s.ExternalName = rapid.SampledFrom([]string{
+			"www.example.com", "web.a.svc.cluster.local", "a.a.svc.cluster.local",
+		}).Draw(t, "alias")
 	}
 	if !s.Headless {
 		s.VIPs = rapid.SliceOfNDistinct(rapid.Custom(someAddr), 0, 2, rapid.ID).Draw(t, "VIPs")
 		for range rapid.IntRange(0, 2).Draw(t, "ports") {
-			s.Ports = append(s.Ports, clusterparts.ServicePort{Name: somePorts.Draw(t, "port"), Protocol: someProtos.Draw(t, "protocol"), Port: 80})
+			s.Ports = append(s.Ports, clusterparts.ServicePort{
+				Name:     somePorts.Draw(t, "port"),
+				Protocol: someProtos.Draw(t, "protocol"),
+				Port:     80,
+			})
 		}
 	}
 	for range rapid.IntRange(0, 3).Draw(t, "slices") {
 		sl := new(clusterparts.EndpointSlice)
 		for range rapid.IntRange(0, 2).Draw(t, "ports") {
 			sl.Ports = append(sl.Ports, clusterparts.EndpointPort{
-				Name: somePorts.Draw(t, "port"), Protocol: someProtos.Draw(t, "protocol"), Port: uint16(rapid.IntRange(1, 2).Draw(t, "number")),
+				Name:     somePorts.Draw(t, "port"),
+				Protocol: someProtos.Draw(t, "protocol"),
+				Port:     uint16(rapid.IntRange(1, 2).Draw(t, "number")),
 			})
 		}
 		for range rapid.IntRange(0, 5).Draw(t, "endpoints") {
 			sl.Endpoints = append(sl.Endpoints, clusterparts.Endpoint{
-				Addr: someAddr(t), Hostname: someHosts.Draw(t, "host"), Zone: someZones.Draw(t, "zone"), Ready: rapid.IntRange(0, 4).Draw(t, "ready") > 0,
+				Addr:     someAddr(t),
+				Hostname: someHosts.Draw(t, "host"),
+				Zone:     someZones.Draw(t, "zone"),
+				Ready:    rapid.IntRange(0, 4).Draw(t, "ready") > 0,
 			})
 		}
 		s.Slices = append(s.Slices, sl)
@@ -103,9 +120,11 @@ func someService(t *rapid.T) clusterparts.Service {
 // someZone draws a zone with all kinds of records and applies random changes to it.
 func someZone(t *rapid.T) *Zone {
 	z, err := NewZone(ZoneConfig{
-		Origin: "cluster.local", Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/16"), netip.MustParsePrefix("fd00::/16")},
-		IgnoreEmpty: rapid.Bool().Draw(t, "ignore empty"), NodeZone: someZones.Draw(t, "node zone"),
-		Pods: rapid.SampledFrom([]PodNames{PodsOff, PodsVerified, PodsInsecure}).Draw(t, "pods"),
+		Origin:      "cluster.local",
+		Reverse:     []netip.Prefix{netip.MustParsePrefix("10.0.0.0/16"), netip.MustParsePrefix("fd00::/16")},
+		IgnoreEmpty: rapid.Bool().Draw(t, "ignore empty"),
+		NodeZone:    someZones.Draw(t, "node zone"),
+		Pods:        rapid.SampledFrom([]PodNames{PodsOff, PodsVerified, PodsInsecure}).Draw(t, "pods"),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -117,9 +136,15 @@ func someZone(t *rapid.T) *Zone {
 		case 1:
 			err = z.SetNamespace(clusterparts.Namespace{Name: name})
 		case 2:
-			err = z.SetPod(clusterparts.Pod{Namespace: name, Name: someNames.Draw(t, "pod"), Addrs: []netip.Addr{someAddr(t)}})
+			err = z.SetPod(clusterparts.Pod{
+				Namespace: name,
+				Name:      someNames.Draw(t, "pod"),
+				Addrs:     []netip.Addr{someAddr(t)},
+			})
 		case 3:
-			err = z.Set(rapid.SampledFrom([]string{"web.a.svc", "x.web.b.svc", "*", "*.a.svc", "www", "9.0.0.10.in-addr.arpa."}).Draw(t, "static"),
+			err = z.Set(rapid.SampledFrom([]string{
+				"web.a.svc", "x.web.b.svc", "*", "*.a.svc", "www", "9.0.0.10.in-addr.arpa.",
+			}).Draw(t, "static"),
 				Record{Type: "A", Data: "192.0.2.1"})
 		case 4:
 			err = z.Sync(1)
@@ -135,8 +160,11 @@ func someZone(t *rapid.T) *Zone {
 
 // someQuestion draws a name that exists or nearly does.
 func someQuestion(t *rapid.T) string {
-	label := rapid.SampledFrom([]string{"a", "b", "web", "WEB", "h0", "h1", "10-0-0-1", "10-0-0-7", "fd00--1", "_http", "_sql", "_tcp", "_udp", "svc", "pod",
-		"_zone", "pin", "prefer", "z1", "z2", "example", "dns-version", "ns", "dns", "*", "x y"})
+	label := rapid.SampledFrom([]string{
+		"a", "b", "web", "WEB", "h0", "h1", "10-0-0-1", "10-0-0-7", "fd00--1", "_http", "_sql", "_tcp", "_udp",
+		"svc", "pod",
+		"_zone", "pin", "prefer", "z1", "z2", "example", "dns-version", "ns", "dns", "*", "x y",
+	})
 	switch rapid.IntRange(0, 9).Draw(t, "kind") {
 	case 0:
 		name, err := mdns.ReverseAddr(someAddr(t).String())
@@ -148,14 +176,20 @@ func someQuestion(t *rapid.T) string {
 	case 1:
 		return strings.Join(append(rapid.SliceOfN(label, 0, 5).Draw(t, "labels"), "Cluster.local."), ".")
 	case 2:
-		return rapid.SampledFrom([]string{".", "local.", "example.com.", "10.in-addr.arpa.", "0.10.in-addr.arpa."}).Draw(t, "name")
+		return rapid.SampledFrom([]string{
+			".", "local.", "example.com.", "10.in-addr.arpa.", "0.10.in-addr.arpa.",
+		}).Draw(t, "name")
 	}
 	labels := rapid.SliceOfN(label, 0, 2).Draw(t, "labels")
-	return strings.Join(append(labels, someNames.Draw(t, "name"), someNames.Draw(t, "namespace"), "svc.cluster.local."), ".")
+	return strings.Join(append(labels, someNames.Draw(t, "name"), someNames.Draw(t, "namespace"), "svc.cluster.local."),
+		".")
 }
 
 func someRequest(t *rapid.T) []byte {
-	types := []uint16{mdns.TypeA, mdns.TypeAAAA, mdns.TypeSRV, mdns.TypePTR, mdns.TypeTXT, mdns.TypeSOA, mdns.TypeNS, mdns.TypeCNAME, mdns.TypeANY, mdns.TypeHTTPS}
+	types := []uint16{
+		mdns.TypeA, mdns.TypeAAAA, mdns.TypeSRV, mdns.TypePTR, mdns.TypeTXT, mdns.TypeSOA, mdns.TypeNS, mdns.TypeCNAME,
+		mdns.TypeANY, mdns.TypeHTTPS,
+	}
 	q := new(mdns.Msg).SetQuestion(someQuestion(t), rapid.SampledFrom(types).Draw(t, "type"))
 	q.CheckingDisabled = rapid.Bool().Draw(t, "CD")
 	if rapid.Bool().Draw(t, "EDNS") {
@@ -177,7 +211,10 @@ func TestFastPathMatchesSlowPath(t *testing.T) {
 		r := newTestResponder(someZone(t))
 		views := []*View{nil, {}, {Namespaces: map[string]bool{"a": true, "web": true}}}
 		for range 20 {
-			checkPathsAgree(t, r, someRequest(t), client{view: rapid.SampledFrom(views).Draw(t, "view"), tcp: rapid.Bool().Draw(t, "TCP")})
+			checkPathsAgree(t, r, someRequest(t), client{
+				view: rapid.SampledFrom(views).Draw(t, "view"),
+				tcp:  rapid.Bool().Draw(t, "TCP"),
+			})
 		}
 	})
 }
@@ -187,13 +224,18 @@ func FuzzFastPath(f *testing.F) {
 	z := newZone(f, ZoneConfig{Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}})
 	fits := headlessService(20) // its SRV records fit in a datagram, but their addresses do not all fit
 	fits.Name = "fits"
-	if err := z.Apply([]clusterparts.Service{webService("10.0.0.1", "fd00::1"), headlessService(100), fits}); err != nil {
+	err := z.Apply([]clusterparts.Service{webService("10.0.0.1", "fd00::1"), headlessService(100), fits})
+	if err != nil {
 		f.Fatal(err)
 	}
 	r := newTestResponder(z)
-	for _, name := range []string{"WEB.shop.svc.cluster.local.", "db.shop.svc.cluster.local.", "db-7.db.shop.svc.cluster.local.", "x.cluster.local.",
-		"_peer._tcp.db.shop.svc.cluster.local.", "_peer._tcp.fits.shop.svc.cluster.local.", "_http._tcp.web.shop.svc.cluster.local.",
-		"1.0.0.10.in-addr.arpa.", "."} {
+	for _, name := range []string{
+		"WEB.shop.svc.cluster.local.", "db.shop.svc.cluster.local.", "db-7.db.shop.svc.cluster.local.",
+		"x.cluster.local.",
+		"_peer._tcp.db.shop.svc.cluster.local.", "_peer._tcp.fits.shop.svc.cluster.local.",
+		"_http._tcp.web.shop.svc.cluster.local.",
+		"1.0.0.10.in-addr.arpa.", ".",
+	} {
 		for _, qtype := range []uint16{mdns.TypeA, mdns.TypeAAAA, mdns.TypeSRV, mdns.TypePTR} {
 			text, err := new(mdns.Msg).SetQuestion(name, qtype).SetEdns0(1232, true).Pack()
 			if err != nil {
@@ -209,7 +251,9 @@ func FuzzFastPath(f *testing.F) {
 }
 
 func TestFastPathAllocatesNothing(t *testing.T) {
-	z := newZone(t, ZoneConfig{Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")}})
+	z := newZone(t, ZoneConfig{
+		Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")},
+	})
 	if err := z.Apply([]clusterparts.Service{webService("10.0.0.1", "fd00::1"), headlessService(100)}); err != nil {
 		t.Fatal(err)
 	}
@@ -218,12 +262,22 @@ func TestFastPathAllocatesNothing(t *testing.T) {
 		name  string
 		qtype uint16
 	}{
-		{"web.shop.svc.cluster.local.", mdns.TypeA}, {"web.shop.svc.cluster.local.", mdns.TypeAAAA}, {"web.shop.svc.cluster.local.", mdns.TypeTXT},
-		{"db.shop.svc.cluster.local.", mdns.TypeA}, {"db-7.db.shop.svc.cluster.local.", mdns.TypeA}, {"10-9-9-9.db.shop.svc.cluster.local.", mdns.TypeA},
-		{"_http._tcp.web.shop.svc.cluster.local.", mdns.TypeSRV}, {"_peer._tcp.db.shop.svc.cluster.local.", mdns.TypeSRV},
-		{"no.shop.svc.cluster.local.", mdns.TypeA}, {"www.example.com.shop.svc.cluster.local.", mdns.TypeA}, {"www.cluster.local.", mdns.TypeA},
-		{"shop.svc.cluster.local.", mdns.TypeA}, {"1.0.0.10.in-addr.arpa.", mdns.TypePTR}, {"7.0.1.10.in-addr.arpa.", mdns.TypePTR},
-		{"9.9.9.10.in-addr.arpa.", mdns.TypePTR}, {"1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.d.f.ip6.arpa.", mdns.TypePTR},
+		{"web.shop.svc.cluster.local.", mdns.TypeA},
+		{"web.shop.svc.cluster.local.", mdns.TypeAAAA},
+		{"web.shop.svc.cluster.local.", mdns.TypeTXT},
+		{"db.shop.svc.cluster.local.", mdns.TypeA},
+		{"db-7.db.shop.svc.cluster.local.", mdns.TypeA},
+		{"10-9-9-9.db.shop.svc.cluster.local.", mdns.TypeA},
+		{"_http._tcp.web.shop.svc.cluster.local.", mdns.TypeSRV},
+		{"_peer._tcp.db.shop.svc.cluster.local.", mdns.TypeSRV},
+		{"no.shop.svc.cluster.local.", mdns.TypeA},
+		{"www.example.com.shop.svc.cluster.local.", mdns.TypeA},
+		{"www.cluster.local.", mdns.TypeA},
+		{"shop.svc.cluster.local.", mdns.TypeA},
+		{"1.0.0.10.in-addr.arpa.", mdns.TypePTR},
+		{"7.0.1.10.in-addr.arpa.", mdns.TypePTR},
+		{"9.9.9.10.in-addr.arpa.", mdns.TypePTR},
+		{"1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.d.f.ip6.arpa.", mdns.TypePTR},
 	} {
 		request, err := new(mdns.Msg).SetQuestion(c.name, c.qtype).SetEdns0(1232, false).Pack()
 		if err != nil {
@@ -251,7 +305,8 @@ func BenchmarkReply(b *testing.B) {
 		form  string
 		qtype uint16
 	}{
-		"A": {"s%d.shop.svc.cluster.local.", mdns.TypeA}, "SRV": {"_http._tcp.s%d.shop.svc.cluster.local.", mdns.TypeSRV},
+		"A":        {"s%d.shop.svc.cluster.local.", mdns.TypeA},
+		"SRV":      {"_http._tcp.s%d.shop.svc.cluster.local.", mdns.TypeSRV},
 		"NXDOMAIN": {"n%d.shop.svc.cluster.local.", mdns.TypeA},
 	} {
 		var requests [][]byte

@@ -16,8 +16,10 @@ import (
 
 func TestFetch(t *testing.T) {
 	services := []clusterparts.Service{
-		webService("10.0.0.1"), headlessService(1),
-		{Namespace: "bank", Name: "in", ExternalName: webName}, {Namespace: "bank", Name: "out", ExternalName: "www.test."},
+		webService("10.0.0.1"),
+		headlessService(1),
+		{Namespace: "bank", Name: "in", ExternalName: webName},
+		{Namespace: "bank", Name: "out", ExternalName: "www.test."},
 	}
 	for _, c := range []struct{ question, want, fetched string }{
 		{"Web.SHOP.svc.cluster.local. A", "NOERROR 10.0.0.1", "shop"},
@@ -71,8 +73,10 @@ func TestFetch(t *testing.T) {
 					conn := dialInMemory(t, n)
 					defer conn.Close()
 					name, qtype, _ := strings.Cut(c.question, " ")
-					m, _, err := new(mdns.Client).ExchangeWithConn(new(mdns.Msg).SetQuestion(name, mdns.StringToType[qtype]).SetEdns0(1232, false), conn)
-					if err != nil || m.IsEdns0() == nil || strings.Join(append([]string{mdns.RcodeToString[m.Rcode]}, answerData(m)...), " ") != c.want {
+					m, _, err := new(mdns.Client).ExchangeWithConn(new(mdns.Msg).SetQuestion(name,
+						mdns.StringToType[qtype]).SetEdns0(1232, false), conn)
+					if err != nil || m.IsEdns0() == nil ||
+						strings.Join(append([]string{mdns.RcodeToString[m.Rcode]}, answerData(m)...), " ") != c.want {
 						t.Errorf("%s over TCP: %v, %v", c.question, m, err)
 					}
 				} else {

@@ -12,63 +12,73 @@ import (
 
 // ForwardConfig configures the upstreams and the cache of a [Forwarder]. Upstreams or ResolvConf is required.
 type ForwardConfig struct {
-	// Upstreams are up to 16 resolvers that all serve the same names. The fastest one is queried first, and others if it is
-	// late or returns an error.
+	// Upstreams are up to 16 resolvers that all serve the same names. The fastest one is queried first, and others if
+	// it is late or returns an error.
 	Upstreams []netip.AddrPort
 
-	// ResolvConf is the path of a file such as /etc/resolv.conf, whose name servers are added to Upstreams. An address may
-	// have a port; the default is 53, or 853 with TLS. Search domains and options are left to clients, and invalid lines are
-	// logged and skipped. The file is read every 2 s. If it is unreadable or leaves no upstream, NewForwarder fails, and a
-	// running Forwarder keeps its upstreams. Default none.
+	// ResolvConf is the path of a file such as /etc/resolv.conf, whose name servers are added to Upstreams. An address
+	// may have a port; the default is 53, or 853 with TLS. Search domains and options are left to clients, and invalid
+	// lines are logged and skipped. The file is read every 2 s. If it is unreadable or leaves no upstream, NewForwarder
+	// fails, and a running Forwarder keeps its upstreams. Default none.
 	ResolvConf string
 
-	// TLS makes all queries use DNS over TLS (RFC 7858), never plain text. Without a ServerName, a certificate must be valid
-	// for its upstream's address. It must not be modified afterwards. Default none.
+	// TLS makes all queries use DNS over TLS (RFC 7858), never plain text. Without a ServerName, a certificate must be
+	// valid for its upstream's address. It must not be modified afterwards. Default none.
 	TLS *tls.Config
 
-	// Timeout limits the time for one query, which clients' retries share. After 1.8 s a query ends early if there is a stale
-	// answer, if no upstream can be reached, or if more than 2,048 queries wait. Default 10 s (RFC 8767, section 5);
-	// 10 ms to 1 min.
+	// Timeout limits the time for one query, which clients' retries share. After 1.8 s a query ends early if there is a
+	// stale answer, if no upstream can be reached, or if more than 2,048 queries wait. Default 10 s (RFC 8767, section
+	// 5); 10 ms to 1 min.
 	Timeout time.Duration
 
-	// RandomCase randomizes the case of query names to detect spoofed replies (0x20 encoding). If a reply does not preserve
-	// the case, the query is repeated over TCP.
+	// RandomCase randomizes the case of query names to detect spoofed replies (0x20 encoding). If a reply does not
+	// preserve the case, the query is repeated over TCP.
 	RandomCase bool
 
 	// CacheBytes is the size of the cache. Default 32 MiB; a negative value disables caching.
 	CacheBytes int
 
-	// MinTTL and MaxTTL bound how long an answer is cached. MinTTL: default 0, up to 24 h. MaxTTL: default 1 h, 1 s to 7
-	// days.
+	// MinTTL and MaxTTL bound how long an answer is cached. MinTTL: default 0, up to 24 h. MaxTTL: default 1 h, 1 s to
+	// 7 days.
 	MinTTL, MaxTTL time.Duration
 
 	// MaxNegativeTTL limits how long NXDOMAIN and NODATA answers are cached. Default 5 min; 1 s to MaxTTL.
 	MaxNegativeTTL time.Duration
 
-	// MaxStale is how long an expired answer may be served when no upstream answers (RFC 8767). Default 1 h; up to 7 days; a
-	// negative value disables stale answers.
+	// MaxStale is how long an expired answer may be served when no upstream answers (RFC 8767). Default 1 h; up to 7
+	// days; a negative value disables stale answers.
 	MaxStale time.Duration
 
 	// Network is how upstreams are reached. Default the operating system's.
 	Network clusterparts.Network
 
-	// Logger gets a line for a forwarding loop, a failed TLS handshake, and changes and errors of ResolvConf. Default none.
+	// Logger gets a line for a forwarding loop, a failed TLS handshake, and changes and errors of ResolvConf. Default
+	// none.
 	Logger *slog.Logger
 }
 
-// Forwarder is a [Source] that forwards queries to upstream resolvers and caches the answers. Config.Recursion lists the
-// clients that may use it. Several servers may share one Forwarder. Its methods are safe for concurrent use.
+// Forwarder is a [Source] that forwards queries to upstream resolvers and caches the answers. Config.Recursion lists
+// the clients that may use it. Several servers may share one Forwarder. Its methods are safe for concurrent use.
 //
 // Names under localhost and onion are answered locally (RFC 6761, RFC 7686), unless a route other than "." covers them.
 type Forwarder struct{ f *forward.Forwarder }
 
-// NewForwarder starts a Forwarder. It does not wait for the upstreams, and succeeds even if they are unreachable. The error
-// joins a [*clusterparts.FieldError] for each invalid field.
+// NewForwarder starts a Forwarder. It does not wait for the upstreams, and succeeds even if they are unreachable. The
+// error joins a [*clusterparts.FieldError] for each invalid field.
 func NewForwarder(cfg ForwardConfig) (*Forwarder, error) {
 	f, err := forward.New(forward.Config{
-		Upstreams: cfg.Upstreams, Network: cfg.Network, Timeout: cfg.Timeout, RandomCase: cfg.RandomCase,
-		CacheBytes: cfg.CacheBytes, MinTTL: cfg.MinTTL, MaxTTL: cfg.MaxTTL, MaxNegativeTTL: cfg.MaxNegativeTTL, MaxStale: cfg.MaxStale,
-		ResolvConf: cfg.ResolvConf, TLS: cfg.TLS, Logger: cfg.Logger,
+		Upstreams:      cfg.Upstreams,
+		Network:        cfg.Network,
+		Timeout:        cfg.Timeout,
+		RandomCase:     cfg.RandomCase,
+		CacheBytes:     cfg.CacheBytes,
+		MinTTL:         cfg.MinTTL,
+		MaxTTL:         cfg.MaxTTL,
+		MaxNegativeTTL: cfg.MaxNegativeTTL,
+		MaxStale:       cfg.MaxStale,
+		ResolvConf:     cfg.ResolvConf,
+		TLS:            cfg.TLS,
+		Logger:         cfg.Logger,
 	})
 	if err != nil {
 		return nil, err
@@ -76,8 +86,8 @@ func NewForwarder(cfg ForwardConfig) (*Forwarder, error) {
 	return &Forwarder{f}, nil
 }
 
-// Close answers all pending queries with SERVFAIL. No goroutine or socket is left when it returns. Servers that still route
-// to the Forwarder answer from its cache, and with SERVFAIL on a miss. Close may be called any number of times.
+// Close answers all pending queries with SERVFAIL. No goroutine or socket is left when it returns. Servers that still
+// route to the Forwarder answer from its cache, and with SERVFAIL on a miss. Close may be called any number of times.
 func (f *Forwarder) Close() error { return f.f.Close() }
 
 // ForwardStats are a forwarder's statistics since it was created.
@@ -111,12 +121,27 @@ type UpstreamStats struct {
 func (f *Forwarder) Stats() ForwardStats {
 	s := f.f.Stats()
 	st := ForwardStats{
-		Hits: s.Hits, Stale: s.Stale, Asked: s.Asked, Joined: s.Joined, Refused: s.Refused, Failed: s.Failed, Ignored: s.Ignored,
-		Answers: s.Answers, Bytes: s.Bytes, ResolvConfFailed: s.ResolvConfFailed, Upstreams: map[netip.AddrPort]UpstreamStats{},
+		Hits:             s.Hits,
+		Stale:            s.Stale,
+		Asked:            s.Asked,
+		Joined:           s.Joined,
+		Refused:          s.Refused,
+		Failed:           s.Failed,
+		Ignored:          s.Ignored,
+		Answers:          s.Answers,
+		Bytes:            s.Bytes,
+		ResolvConfFailed: s.ResolvConfFailed,
+		Upstreams:        map[netip.AddrPort]UpstreamStats{},
 	}
 	for _, u := range s.Upstreams {
 		st.Upstreams[u.Addr] = UpstreamStats{
-			Asked: u.Asked, Answered: u.Answered, RTT: u.RTT, Silent: u.Silent, NoEDNS: u.NoEDNS, Loop: u.Loop, TLSFailed: u.TLSFailed,
+			Asked:     u.Asked,
+			Answered:  u.Answered,
+			RTT:       u.RTT,
+			Silent:    u.Silent,
+			NoEDNS:    u.NoEDNS,
+			Loop:      u.Loop,
+			TLSFailed: u.TLSFailed,
 		}
 	}
 	return st

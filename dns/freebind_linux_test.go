@@ -33,7 +33,8 @@ func TestFreeBind(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			reply, _, err := (&mdns.Client{Timeout: 30 * time.Second}).ExchangeWithConn(questionA("cluster.local."), &mdns.Conn{Conn: c})
+			reply, _, err := (&mdns.Client{Timeout: 30 * time.Second}).ExchangeWithConn(questionA("cluster.local."),
+				&mdns.Conn{Conn: c})
 			c.Close()
 			if err != nil || reply.Rcode != mdns.RcodeSuccess {
 				t.Errorf("%s %s: %v, %v", network, address, reply, err)

@@ -18,7 +18,9 @@ func FuzzReply(f *testing.F) {
 		f.Fatal(err)
 	}
 	r := newTestResponder(z)
-	for _, name := range []string{"web.shop.svc.cluster.local.", "db.shop.svc.cluster.local.", "_peer._tcp.db.shop.svc.cluster.local.", "."} {
+	for _, name := range []string{
+		"web.shop.svc.cluster.local.", "db.shop.svc.cluster.local.", "_peer._tcp.db.shop.svc.cluster.local.", ".",
+	} {
 		for _, qtype := range []uint16{mdns.TypeA, mdns.TypeSRV, mdns.TypeANY} {
 			q := new(mdns.Msg).SetQuestion(name, qtype)
 			q.SetEdns0(4096, true)

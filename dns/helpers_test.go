@@ -113,7 +113,11 @@ func answerData(m *mdns.Msg) []string {
 }
 
 func webService(addrs ...string) clusterparts.Service {
-	s := clusterparts.Service{Namespace: "shop", Name: "web", Ports: []clusterparts.ServicePort{{Name: "http", Port: 80}}}
+	s := clusterparts.Service{
+		Namespace: "shop",
+		Name:      "web",
+		Ports:     []clusterparts.ServicePort{{Name: "http", Port: 80}},
+	}
 	for _, a := range addrs {
 		s.VIPs = append(s.VIPs, netip.MustParseAddr(a))
 	}
@@ -127,7 +131,12 @@ func headlessService(n int) clusterparts.Service {
 			Addr: netip.AddrFrom4([4]byte{10, 1, byte(i >> 8), byte(i)}), Hostname: fmt.Sprint("db-", i), Ready: true,
 		})
 	}
-	return clusterparts.Service{Namespace: "shop", Name: "db", Headless: true, Slices: []*clusterparts.EndpointSlice{sl}}
+	return clusterparts.Service{
+		Namespace: "shop",
+		Name:      "db",
+		Headless:  true,
+		Slices:    []*clusterparts.EndpointSlice{sl},
+	}
 }
 
 // serveInMemory opens a server on a host called server.

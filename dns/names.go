@@ -11,9 +11,9 @@ import (
 	mdns "github.com/miekg/dns"
 )
 
-// reverseOrigins returns the zones under in-addr.arpa. or ip6.arpa. that cover a prefix (RFC 1035, section 3.5; RFC 3596).
-// There is one if the prefix ends on a label boundary (8 bits for IPv4, 4 for IPv6), otherwise up to 128: 10.96.0.0/12 needs
-// 96.10.in-addr.arpa. to 111.10.in-addr.arpa.
+// reverseOrigins returns the zones under in-addr.arpa. or ip6.arpa. that cover a prefix (RFC 1035, section 3.5; RFC
+// 3596). There is one if the prefix ends on a label boundary (8 bits for IPv4, 4 for IPv6), otherwise up to 128:
+// 10.96.0.0/12 needs 96.10.in-addr.arpa. to 111.10.in-addr.arpa.
 func reverseOrigins(p netip.Prefix) (names []string, err error) {
 	step := 8
 	if p.Addr().Is6() {
@@ -43,8 +43,8 @@ func reverseOrigins(p netip.Prefix) (names []string, err error) {
 	return names, nil
 }
 
-// parseReverseName returns the prefix that a lower-case name under in-addr.arpa. or ip6.arpa. covers. A complete name yields
-// a single address.
+// parseReverseName returns the prefix that a lower-case name under in-addr.arpa. or ip6.arpa. covers. A complete name
+// yields a single address.
 func parseReverseName(name []byte) (netip.Prefix, bool) {
 	if rest, ok := bytes.CutSuffix(name, []byte(".in-addr.arpa.")); ok {
 		var a [4]byte
@@ -145,8 +145,8 @@ func parseOctet(text []byte) (byte, bool) {
 	return byte(n), n < 256
 }
 
-// canonicalName returns name in the form used for lookups: lower case, with the trailing dot, and with normalized escapes
-// (RFC 1035, section 5.1). It returns "" if name is not a domain name.
+// canonicalName returns name in the form used for lookups: lower case, with the trailing dot, and with normalized
+// escapes (RFC 1035, section 5.1). It returns "" if name is not a domain name.
 func canonicalName(name string) string {
 	var wire [255]byte
 	n, err := mdns.PackDomainName(mdns.Fqdn(name), wire[:], 0, nil, false)

@@ -27,7 +27,8 @@ func (n nameServer) reachableAddrs() (addrs []netip.Addr) {
 			addrs = append(addrs, a)
 		}
 	}
-	if remote := slices.DeleteFunc(slices.Clone(addrs), netip.Addr.IsLoopback); len(remote) > 0 && !n.client.IsLoopback() {
+	remote := slices.DeleteFunc(slices.Clone(addrs), netip.Addr.IsLoopback)
+	if len(remote) > 0 && !n.client.IsLoopback() {
 		return remote
 	}
 	return addrs
@@ -39,7 +40,8 @@ func (n nameServer) sourceTowardClient() (source netip.AddrPort) {
 	if !n.client.IsValid() {
 		return source
 	}
-	c, err := n.server.network.DialContext(n.server.ctx, "udp", netip.AddrPortFrom(n.client, n.server.Addr().Port()).String())
+	c, err := n.server.network.DialContext(n.server.ctx,
+		"udp", netip.AddrPortFrom(n.client, n.server.Addr().Port()).String())
 	if err != nil {
 		return source
 	}

@@ -12,11 +12,14 @@ func TestNameServerHasAddresses(t *testing.T) {
 	runInMemory(t, func(t *testing.T, n *memnet.Net) {
 		z, self := webZone(t), n.Host("server").Addr().String()
 		serveInMemory(t, n, Config{Routes: map[string]Source{
-			"cluster.local": z, "10.in-addr.arpa": z, "corp.test": loadedZone(t, "@ NS a\n@ NS b.example.\na A 192.0.2.53\n"),
+			"cluster.local":   z,
+			"10.in-addr.arpa": z,
+			"corp.test":       loadedZone(t, "@ NS a\n@ NS b.example.\na A 192.0.2.53\n"),
 		}})
 		wantNS := func(origin, names, glue string) {
 			t.Helper()
-			if m := wantAnswer(t, n, "client", origin+" NS", "NOERROR "+names); len(m.Extra) != 1 || !strings.HasSuffix(m.Extra[0].String(), "\t"+glue) {
+			m := wantAnswer(t, n, "client", origin+" NS", "NOERROR "+names)
+			if len(m.Extra) != 1 || !strings.HasSuffix(m.Extra[0].String(), "\t"+glue) {
 				t.Errorf("%s: glue %v, want %s", origin, m.Extra, glue)
 			}
 		}
@@ -38,7 +41,11 @@ func TestNameServerHasAddresses(t *testing.T) {
 func TestNameServerOnWildcard(t *testing.T) {
 	runInMemory(t, func(t *testing.T, n *memnet.Net) {
 		host, client := n.Host("server"), n.Host("client")
-		s := &Server{network: host, ctx: t.Context(), addrs: []netip.AddrPort{netip.MustParseAddrPort("[::]:53"), netip.MustParseAddrPort("127.0.0.1:54")}}
+		s := &Server{
+			network: host,
+			ctx:     t.Context(),
+			addrs:   []netip.AddrPort{netip.MustParseAddrPort("[::]:53"), netip.MustParseAddrPort("127.0.0.1:54")},
+		}
 		for from, want := range map[netip.Addr]netip.Addr{client.Addr(): host.Addr(), client.Addr6(): host.Addr6()} {
 			if got := (nameServer{s, from}).reachableAddrs(); len(got) != 1 || got[0] != want {
 				t.Errorf("for %v: %v, want %v", from, got, want)

@@ -33,9 +33,9 @@ const (
 	typeANY  = 255
 )
 
-// query is a parsed request. Most requests are "ordinary": one question of class IN, a name of letters, digits, hyphens and
-// underscores, and at most an OPT record. parseOrdinary fills in the remaining fields only for those; replySlow does it for
-// the others.
+// query is a parsed request. Most requests are "ordinary": one question of class IN, a name of letters, digits, hyphens
+// and underscores, and at most an OPT record. parseOrdinary fills in the remaining fields only for those; replySlow
+// does it for the others.
 type query struct {
 	request  []byte
 	valid    bool // it has a header and is not a response

@@ -16,15 +16,15 @@ const (
 	bucketTimeBits = 48 // enough for nine years in microseconds
 )
 
-// rateLimiter implements response rate limiting per client network and response class. Its table has a fixed size. Networks
-// that collide in a bucket reset each other's count, which errs on the side of answering.
+// rateLimiter implements response rate limiting per client network and response class. Its table has a fixed size.
+// Networks that collide in a bucket reset each other's count, which errs on the side of answering.
 type rateLimiter struct {
 	step  uint64 // microseconds per response
 	seed  maphash.Seed
 	start time.Time
 
-	// The upper bits identify the bucket's owner. The lower bits are the time at which all its responses so far would have
-	// been sent at the configured rate.
+	// The upper bits identify the bucket's owner. The lower bits are the time at which all its responses so far would
+	// have been sent at the configured rate.
 	buckets [rateBuckets]atomic.Uint64
 }
 
@@ -33,8 +33,8 @@ func newRateLimiter(rate int) *rateLimiter {
 	return &rateLimiter{step: uint64(maxRateLimit / rate), seed: maphash.MakeSeed(), start: time.Now()}
 }
 
-// allowResponse reports whether client may get a response of this kind now. The burst is one second's worth. Clients are
-// grouped by IPv4 /24 or IPv6 /56.
+// allowResponse reports whether client may get a response of this kind now. The burst is one second's worth. Clients
+// are grouped by IPv4 /24 or IPv6 /56.
 func (l *rateLimiter) allowResponse(client netip.Addr, kind byte, now time.Time) bool {
 	a := client.As16()
 	var key [9]byte

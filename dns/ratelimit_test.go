@@ -42,7 +42,8 @@ func TestRateLimit(t *testing.T) {
 					mu.Lock()
 					defer mu.Unlock()
 					switch {
-					case m != nil && m.Truncated && len(m.Question) == 1 && len(m.Answer)+len(m.Ns) == 0 && m.IsEdns0() != nil:
+					case m != nil && m.Truncated && len(m.Question) == 1 && len(m.Answer)+len(m.Ns) == 0 &&
+						m.IsEdns0() != nil:
 						short++
 					case m != nil:
 						whole++

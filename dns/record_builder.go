@@ -99,7 +99,9 @@ func (p *recordBuilder) packVIPs(s *clusterparts.Service) {
 	}
 	for i := 0; i < len(s.Ports) && here; i++ {
 		q, ok := newNamedPort(s.Ports[i].Name, s.Ports[i].Protocol, s.Ports[i].Port)
-		if ok && !slices.ContainsFunc(p.r.ports, func(o namedPort) bool { return o.name == q.name && o.proto == q.proto }) {
+		if ok && !slices.ContainsFunc(p.r.ports, func(o namedPort) bool {
+			return o.name == q.name && o.proto == q.proto
+		}) {
 			p.r.ports = append(p.r.ports, q)
 		}
 	}
@@ -145,7 +147,8 @@ func (p *recordBuilder) packEndpoints(s *clusterparts.Service) {
 func (p *recordBuilder) packSameZone(s *clusterparts.Service) {
 	p.endSection(dataSameZone4)
 	for i, f := range p.ready {
-		if s.Distribution == clusterparts.PreferSameZone && f.zone != "" && f.zone == p.nodeZone && (i == 0 || f.addr != p.ready[i-1].addr) {
+		if s.Distribution == clusterparts.PreferSameZone && f.zone != "" && f.zone == p.nodeZone &&
+			(i == 0 || f.addr != p.ready[i-1].addr) {
 			p.packAddr(f.addr)
 			if f.addr.Is4() {
 				p.endSection(dataSameZone4)
@@ -157,10 +160,13 @@ func (p *recordBuilder) packSameZone(s *clusterparts.Service) {
 
 // equalsRecord reports whether the record that was built last equals r.
 func (p *recordBuilder) equalsRecord(r *serviceRecord) bool {
-	return r.data == string(p.data) && r.ends == p.r.ends && r.kind == p.r.kind && r.absent == p.r.absent && r.alias == p.r.alias &&
-		slices.Equal(r.hosts, p.r.hosts) && slices.Equal(r.zones, p.r.zones) && slices.Equal(r.zoneNames, p.r.zoneNames) &&
+	return r.data == string(p.data) && r.ends == p.r.ends && r.kind == p.r.kind && r.absent == p.r.absent &&
+		r.alias == p.r.alias &&
+		slices.Equal(r.hosts, p.r.hosts) && slices.Equal(r.zones, p.r.zones) &&
+		slices.Equal(r.zoneNames, p.r.zoneNames) &&
 		slices.EqualFunc(r.ports, p.r.ports, func(p, q namedPort) bool {
-			return p.name == q.name && p.proto == q.proto && p.number == q.number && slices.Equal(p.endpoints, q.endpoints)
+			return p.name == q.name && p.proto == q.proto && p.number == q.number &&
+				slices.Equal(p.endpoints, q.endpoints)
 		})
 }
 
@@ -168,10 +174,12 @@ func (p *recordBuilder) equalsRecord(r *serviceRecord) bool {
 func (p *recordBuilder) cloneRecord() *serviceRecord {
 	r := p.r
 	r.data = string(p.data)
-	r.hosts, r.zones, r.zoneNames, r.ports = cloneExact(r.hosts), cloneExact(r.zones), cloneExact(r.zoneNames), cloneExact(r.ports)
+	r.hosts, r.zones, r.zoneNames, r.ports =
+		cloneExact(r.hosts), cloneExact(r.zones), cloneExact(r.zoneNames), cloneExact(r.ports)
 	for i := range r.ports {
 		q := &r.ports[i]
-		q.name, q.endpoints = unique.Make(q.name).Value(), cloneExact(q.endpoints) // most services share a few port names; one copy stays in the CPU cache
+		// Most services share a few port names; one copy stays in the CPU cache.
+		q.name, q.endpoints = unique.Make(q.name).Value(), cloneExact(q.endpoints)
 	}
 	return &r
 }
@@ -196,7 +204,12 @@ func (p *recordBuilder) collectReadyEndpoints(s *clusterparts.Service) {
 			if !e.Ready || !e.Addr.IsValid() {
 				continue
 			}
-			f := readyEndpoint{addr: e.Addr.Unmap().WithZone(""), host: p.endpointHostname(s, e), slice: i, order: len(p.ready)}
+			f := readyEndpoint{
+				addr:  e.Addr.Unmap().WithZone(""),
+				host:  p.endpointHostname(s, e),
+				slice: i,
+				order: len(p.ready),
+			}
 			hosts = hosts || f.host != ""
 			if s.Headless {
 				f.zone = e.Zone
@@ -204,22 +217,26 @@ func (p *recordBuilder) collectReadyEndpoints(s *clusterparts.Service) {
 			p.ready = append(p.ready, f)
 		}
 	}
-	slices.SortFunc(p.ready, func(a, b readyEndpoint) int { return cmp.Or(a.addr.Compare(b.addr), cmp.Compare(a.order, b.order)) })
+	slices.SortFunc(p.ready, func(a, b readyEndpoint) int {
+		return cmp.Or(a.addr.Compare(b.addr), cmp.Compare(a.order, b.order))
+	})
 	if !hosts {
 		return
 	}
 	for i := 1; i < len(p.ready); i++ {
-		if f, before := &p.ready[i], p.ready[i-1]; f.addr == before.addr { // a duplicate address keeps its first hostname
+		if f, before := &p.ready[i], p.ready[i-1]; f.addr == before.addr {
+			// A duplicate address keeps its first hostname.
 			f.host = before.host
 		}
 	}
 	slices.SortFunc(p.ready, func(a, b readyEndpoint) int {
-		return cmp.Or(cmp.Compare(a.addr.BitLen(), b.addr.BitLen()), cmp.Compare(a.host, b.host), a.addr.Compare(b.addr), cmp.Compare(a.order, b.order))
+		return cmp.Or(cmp.Compare(a.addr.BitLen(), b.addr.BitLen()), cmp.Compare(a.host, b.host),
+			a.addr.Compare(b.addr), cmp.Compare(a.order, b.order))
 	})
 }
 
-// endpointHostname returns the label of an endpoint below its service, or "" if it is named by its address. A hostname that
-// looks like an address, or would make the domain name too long, is ignored.
+// endpointHostname returns the label of an endpoint below its service, or "" if it is named by its address. A hostname
+// that looks like an address, or would make the domain name too long, is ignored.
 func (p *recordBuilder) endpointHostname(s *clusterparts.Service, e *clusterparts.Endpoint) string {
 	host := e.Hostname
 	if host == "" && p.podNames {
@@ -236,8 +253,8 @@ func (p *recordBuilder) endpointHostname(s *clusterparts.Service, e *clusterpart
 	return host
 }
 
-// firstWithHostname returns the index in the record of the first endpoint with the hostname of p.ready[i], or the next free
-// index if there is none yet. last is the result for the previous endpoint.
+// firstWithHostname returns the index in the record of the first endpoint with the hostname of p.ready[i], or the next
+// free index if there is none yet. last is the result for the previous endpoint.
 func (p *recordBuilder) firstWithHostname(i, last int) int {
 	f, next := p.ready[i], len(p.r.hosts)
 	if f.host == "" {
@@ -274,7 +291,9 @@ func (p *recordBuilder) addEndpointPorts(ports []clusterparts.EndpointPort, i in
 		if !ok {
 			continue
 		}
-		j := slices.IndexFunc(p.r.ports, func(o namedPort) bool { return o.name == q.name && o.proto == q.proto && o.number == q.number })
+		j := slices.IndexFunc(p.r.ports, func(o namedPort) bool {
+			return o.name == q.name && o.proto == q.proto && o.number == q.number
+		})
 		if j < 0 {
 			q.endpoints = make([]bool, len(p.ready))
 			j, p.r.ports = len(p.r.ports), append(p.r.ports, q)
@@ -283,7 +302,8 @@ func (p *recordBuilder) addEndpointPorts(ports []clusterparts.EndpointPort, i in
 	}
 }
 
-// newNamedPort converts a port to the form used in queries. It returns false for an unnamed port, which has no SRV record.
+// newNamedPort converts a port to the form used in queries. It returns false for an unnamed port, which has no SRV
+// record.
 func newNamedPort(name string, protocol clusterparts.Protocol, number uint16) (namedPort, bool) {
 	proto := "_tcp"
 	switch protocol {

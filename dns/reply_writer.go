@@ -52,8 +52,8 @@ func (p *replyWriter) finishReply() []byte {
 	return p.out
 }
 
-// beginRecord starts a record whose owner name is already in the message at offset name. It returns the offset of the RDATA,
-// for endRecord.
+// beginRecord starts a record whose owner name is already in the message at offset name. It returns the offset of the
+// RDATA, for endRecord.
 func (p *replyWriter) beginRecord(name int, rtype uint16) int {
 	p.appendNamePointer(name)
 	return p.appendRRHeader(rtype)
@@ -71,8 +71,8 @@ func (p *replyWriter) appendRRHeader(rtype uint16) int {
 	return len(p.out)
 }
 
-// endRecord completes the record whose RDATA starts at offset data. If it does not fit, the reply is cut back to begin and
-// the result is false.
+// endRecord completes the record whose RDATA starts at offset data. If it does not fit, the reply is cut back to begin
+// and the result is false.
 func (p *replyWriter) endRecord(section, begin, data int) bool {
 	if len(p.out) > p.limit {
 		p.out = p.out[:begin]
@@ -83,8 +83,8 @@ func (p *replyWriter) endRecord(section, begin, data int) bool {
 	return true
 }
 
-// addAddrRecords adds the addresses of the queried family. They are rotated by the query ID, which clients choose at random,
-// to spread the load of clients that use only the first one.
+// addAddrRecords adds the addresses of the queried family. They are rotated by the query ID, which clients choose at
+// random, to spread the load of clients that use only the first one.
 func (p *replyWriter) addAddrRecords(all packedAddrs) {
 	packed, size := all.v4, 4
 	switch p.q.qtype {

@@ -11,16 +11,16 @@ import (
 	mdns "github.com/miekg/dns"
 )
 
-// Resolver answers messages in wire format (RFC 1035, section 4). [Server] implements it for queries that arrive over other
-// transports, such as HTTPS (RFC 8484). [Custom] turns any Resolver into a source for a Server.
+// Resolver answers messages in wire format (RFC 1035, section 4). [Server] implements it for queries that arrive over
+// other transports, such as HTTPS (RFC 8484). [Custom] turns any Resolver into a source for a Server.
 type Resolver interface {
-	// Resolve answers a client's request, and returns early if ctx ends. The request belongs to the caller and must not be
-	// modified. Resolve may be called concurrently.
+	// Resolve answers a client's request, and returns early if ctx ends. The request belongs to the caller and must not
+	// be modified. Resolve may be called concurrently.
 	Resolve(ctx context.Context, client netip.AddrPort, request []byte) ([]byte, error)
 }
 
-// Resolve answers a request as if it had arrived over TCP; access lists, views and limits apply. It fails if the message is
-// too short or is a response, and if ctx ends or the server stops first.
+// Resolve answers a request as if it had arrived over TCP; access lists, views and limits apply. It fails if the
+// message is too short or is a response, and if ctx ends or the server stops first.
 func (s *Server) Resolve(ctx context.Context, client netip.AddrPort, request []byte) ([]byte, error) {
 	if !s.tryAddWork() {
 		return nil, s.stopReason()
@@ -55,9 +55,10 @@ const (
 	customTimeout  = 4 * time.Second // clients wait for 5 s and should learn of a failure
 )
 
-// Custom returns a source that passes queries to r. It is open to all of Config.Clients. The query name may be in any case,
-// and there is an OPT record only if the client set the DO bit. At most 256 calls run concurrently, each with a timeout of 4
-// s. The client gets SERVFAIL beyond these limits, on an error, and if the reply does not match the question.
+// Custom returns a source that passes queries to r. It is open to all of Config.Clients. The query name may be in any
+// case, and there is an OPT record only if the client set the DO bit. At most 256 calls run concurrently, each with a
+// timeout of 4 s. The client gets SERVFAIL beyond these limits, on an error, and if the reply does not match the
+// question.
 func Custom(r Resolver) Source {
 	if r == nil {
 		return (*customSource)(nil) // which Open refuses
@@ -111,7 +112,8 @@ func (c *customSource) callResolver(ctx context.Context, q question) []byte {
 	}
 	reply, err := c.r.Resolve(ctx, q.client, request)
 	var a mdns.Msg
-	if err != nil || a.Unpack(reply) != nil || !a.Response || len(a.Question) != 1 || !strings.EqualFold(a.Question[0].Name, name) || a.Question[0].Qtype != q.qtype {
+	if err != nil || a.Unpack(reply) != nil || !a.Response || len(a.Question) != 1 ||
+		!strings.EqualFold(a.Question[0].Name, name) || a.Question[0].Qtype != q.qtype {
 		return nil
 	}
 	a.Compress = true

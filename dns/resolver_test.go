@@ -24,7 +24,12 @@ func (misbehavingResolver) Resolve(ctx context.Context, client netip.AddrPort, r
 	}
 	m := new(mdns.Msg).SetReply(&q)
 	m.Authoritative = true
-	m.Answer = []mdns.RR{&mdns.A{Hdr: mdns.RR_Header{Name: q.Question[0].Name, Rrtype: mdns.TypeA, Class: mdns.ClassINET}, A: client.Addr().AsSlice()}}
+	m.Answer = []mdns.RR{
+		&mdns.A{
+			Hdr: mdns.RR_Header{Name: q.Question[0].Name, Rrtype: mdns.TypeA, Class: mdns.ClassINET},
+			A:   client.Addr().AsSlice(),
+		},
+	}
 	m.SetEdns0(4096, false)
 	switch how, _, _ := strings.Cut(q.Question[0].Name, "."); how {
 	case "late", "stubborn":
@@ -48,10 +53,19 @@ func TestCustom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
-		srv := serveInMemory(t, n, Config{Routes: map[string]Source{"test.": Custom(misbehavingResolver{}), "cluster.local.": webZone(t)}})
-		for name, rcode := range map[string]int{"GOOD": mdns.RcodeSuccess, "other": mdns.RcodeServerFailure, "question": mdns.RcodeServerFailure, "garbage": mdns.RcodeServerFailure} {
+		srv := serveInMemory(t, n, Config{
+			Routes: map[string]Source{"test.": Custom(misbehavingResolver{}), "cluster.local.": webZone(t)},
+		})
+		for name, rcode := range map[string]int{
+			"GOOD":     mdns.RcodeSuccess,
+			"other":    mdns.RcodeServerFailure,
+			"question": mdns.RcodeServerFailure,
+			"garbage":  mdns.RcodeServerFailure,
+		} {
 			m := askFrom(t, n, "client", questionA(name+".test."))
-			if m == nil || m.Rcode != rcode || m.Question[0].Name != name+".test." || len(m.Extra) > 0 || m.RecursionAvailable == m.Authoritative || m.Authoritative != (rcode == 0) || rcode == 0 && m.Answer[0].(*mdns.A).A.String() != n.Host("client").Addr().String() {
+			if m == nil || m.Rcode != rcode || m.Question[0].Name != name+".test." || len(m.Extra) > 0 ||
+				m.RecursionAvailable == m.Authoritative || m.Authoritative != (rcode == 0) ||
+				rcode == 0 && m.Answer[0].(*mdns.A).A.String() != n.Host("client").Addr().String() {
 				t.Errorf("%s: %v", name, m)
 			}
 		}
@@ -77,7 +91,8 @@ func TestCustom(t *testing.T) {
 			}()
 		}
 		synctest.Wait()
-		if m, err := ask(t.Context(), "good.test."); err != nil || m.Rcode != mdns.RcodeServerFailure || time.Since(from) > 0 {
+		m, err := ask(t.Context(), "good.test.")
+		if err != nil || m.Rcode != mdns.RcodeServerFailure || time.Since(from) > 0 {
 			t.Errorf("one too many: %v %v", m, err)
 		}
 		if m, err := ask(t.Context(), webName); err != nil || len(m.Answer) != 1 || time.Since(from) > 0 {
@@ -104,7 +119,8 @@ func TestCustom(t *testing.T) {
 		synctest.Wait()
 		go srv.Close()
 		synctest.Wait()
-		if reply, err := srv.Resolve(t.Context(), client, make([]byte, headerLen)); !errors.Is(err, clusterparts.ErrClosed) || srv.Err() != nil {
+		if reply, err := srv.Resolve(t.Context(), client,
+			make([]byte, headerLen)); !errors.Is(err, clusterparts.ErrClosed) || srv.Err() != nil {
 			t.Errorf("while it closes: %x %v", reply, err)
 		}
 		srv.Close()

@@ -61,8 +61,9 @@ func (r *responder) parseRequest(q *query, request []byte) {
 	}
 }
 
-// buildReply answers a request in buf, and allocates only if that is too small or the slow path is needed. It returns nil if
-// it has set pendingSource or fetches.pending, or if the request must be dropped because it is too short or is a response.
+// buildReply answers a request in buf, and allocates only if that is too small or the slow path is needed. It returns
+// nil if it has set pendingSource or fetches.pending, or if the request must be dropped because it is too short or is a
+// response.
 func (r *responder) buildReply(q *query, buf []byte, c client) []byte {
 	r.q, r.pendingSource, r.external = q, nil, false
 	switch {
@@ -145,7 +146,9 @@ func (r *responder) replyWithoutFetching(asked *query, c client) []byte {
 	opt, size, rest := q.IsEdns0(), minUDPSize, asked.request[end:]
 	if err != nil && len(rest) >= optLen && bytes.HasPrefix(rest, []byte{0, 0, typeOPT}) {
 		// miekg/dns rejected an EDNS option. Options are ignored, so the request may still be ordinary.
-		opt = &mdns.OPT{Hdr: mdns.RR_Header{Class: binary.BigEndian.Uint16(rest[3:]), Ttl: binary.BigEndian.Uint32(rest[5:])}}
+		opt = &mdns.OPT{
+			Hdr: mdns.RR_Header{Class: binary.BigEndian.Uint16(rest[3:]), Ttl: binary.BigEndian.Uint32(rest[5:])},
+		}
 	}
 	if opt != nil {
 		size = max(int(opt.UDPSize()), minUDPSize)
@@ -157,12 +160,18 @@ func (r *responder) replyWithoutFetching(asked *query, c client) []byte {
 	case opt != nil && opt.Version() != 0:
 		m.Rcode = mdns.RcodeBadVers
 	case !asked.ordinary && (err != nil || len(q.Question) != 1 || opts > 1 || opt != nil && opt.Hdr.Name != "." ||
-		binary.BigEndian.Uint64(asked.request[4:]) != 1<<48|uint64(len(q.Extra))): // exactly one question, and only additional records
+		binary.BigEndian.Uint64(asked.request[4:]) != 1<<48|uint64(len(q.Extra))):
+		// Exactly one question, and only additional records.
 		m.Rcode = mdns.RcodeFormatError
 	default:
 		asked.end, asked.qtype, asked.name = end, q.Question[0].Qtype, []byte(strings.ToLower(q.Question[0].Name))
 		// A record takes at least 16 bytes. SRV weights need the exact count up to 100.
-		reply := slowReply{Msg: m, view: c.view, maxRecords: 100 + r.replyLimit(size, c.tcp)/16, self: nameServer{r.server, c.addr}}
+		reply := slowReply{
+			Msg:        m,
+			view:       c.view,
+			maxRecords: 100 + r.replyLimit(size, c.tcp)/16,
+			self:       nameServer{r.server, c.addr},
+		}
 		reply.fetches = &r.fetches
 		r.querySource(&reply, string(asked.name), c)
 		r.followExternalCNAME(asked, &reply, c)
@@ -194,9 +203,11 @@ func (r *responder) querySource(m *slowReply, name string, c client) {
 		}
 		source.answerSlow(m, name, mdns.TypeCNAME)
 		r.fallThroughReverse(m, source, name, c)
-		if m.Rcode == mdns.RcodeSuccess && len(m.Answer) == 0 { // a synthesized answer instead of all records (RFC 8482, section 4.2)
+		if m.Rcode == mdns.RcodeSuccess && len(m.Answer) == 0 {
+			// A synthesized answer instead of all records (RFC 8482, section 4.2).
 			m.Answer, m.Ns = []mdns.RR{&mdns.HINFO{
-				Hdr: mdns.RR_Header{Name: q.Name, Rrtype: mdns.TypeHINFO, Class: mdns.ClassINET, Ttl: 3600}, Cpu: "RFC8482",
+				Hdr: mdns.RR_Header{Name: q.Name, Rrtype: mdns.TypeHINFO, Class: mdns.ClassINET, Ttl: 3600},
+				Cpu: "RFC8482",
 			}}, nil
 		}
 	case searchSource:
@@ -226,9 +237,9 @@ func (r *responder) fallThroughReverse(m *slowReply, z *Zone, name string, c cli
 	}
 }
 
-// followExternalCNAME continues if m ends in a CNAME whose target belongs to another source, because stub resolvers do not.
-// It completes m from zones, and sets pendingSource if a forwarder is needed. A client that may not use the forwarder gets
-// only the CNAMEs.
+// followExternalCNAME continues if m ends in a CNAME whose target belongs to another source, because stub resolvers do
+// not. It completes m from zones, and sets pendingSource if a forwarder is needed. A client that may not use the
+// forwarder gets only the CNAMEs.
 func (r *responder) followExternalCNAME(q *query, m *slowReply, c client) {
 	for n := 0; m.target != ""; n++ {
 		if n == maxCNAMEChain {
@@ -238,7 +249,12 @@ func (r *responder) followExternalCNAME(q *query, m *slowReply, c client) {
 		name := canonicalName(m.target)
 		switch source := r.router.matchName(name).(type) {
 		case *Zone:
-			next := slowReply{Msg: new(mdns.Msg).SetQuestion(m.target, q.qtype), view: m.view, maxRecords: m.maxRecords, self: m.self}
+			next := slowReply{
+				Msg:        new(mdns.Msg).SetQuestion(m.target, q.qtype),
+				view:       m.view,
+				maxRecords: m.maxRecords,
+				self:       m.self,
+			}
 			next.Id, next.fetches = m.Id, m.fetches
 			source.answerSlow(&next, name, q.qtype)
 			m.Answer, m.Ns, m.Extra, m.Rcode = append(m.Answer, next.Answer...), next.Ns, next.Extra, next.Rcode
@@ -255,8 +271,8 @@ func (r *responder) followExternalCNAME(q *query, m *slowReply, c client) {
 	}
 }
 
-// packTruncated encodes m in at most size bytes, and sets TC if records had to be omitted. Additional records are omitted
-// first, which does not set TC (RFC 2181, section 9).
+// packTruncated encodes m in at most size bytes, and sets TC if records had to be omitted. Additional records are
+// omitted first, which does not set TC (RFC 2181, section 9).
 func packTruncated(m *mdns.Msg, size int) []byte {
 	if m.Len() > size && len(m.Extra) > 0 {
 		opt := m.IsEdns0()
@@ -289,8 +305,8 @@ func headerOnlyReply(request []byte) []byte {
 	return out
 }
 
-// questionEnd returns the offset of the end of a message's question. It returns 0 if the question is incomplete or has a
-// compression pointer, which could only point into the header.
+// questionEnd returns the offset of the end of a message's question. It returns 0 if the question is incomplete or has
+// a compression pointer, which could only point into the header.
 func questionEnd(msg []byte) int {
 	at := headerLen
 	if binary.BigEndian.Uint16(msg[4:]) == 0 {
@@ -323,11 +339,15 @@ type worker struct {
 }
 
 func (s *Server) newWorker(c *counters) *worker {
-	return &worker{s: s, responder: responder{server: s, router: s.router, recursion: s.recursion, maxUDP: s.maxUDP}, counters: c}
+	return &worker{
+		s:         s,
+		responder: responder{server: s, router: s.router, recursion: s.recursion, maxUDP: s.maxUDP},
+		counters:  c,
+	}
 }
 
-// answerAndCount answers a request and updates the counters. A nil result means no response. If it sets w.deferred, nothing
-// may be sent yet.
+// answerAndCount answers a request and updates the counters. A nil result means no response. If it sets w.deferred,
+// nothing may be sent yet.
 func (w *worker) answerAndCount(q *query, from netip.AddrPort, buf []byte, tcp bool) []byte {
 	w.counters.requests.Add(1)
 	c := client{addr: from.Addr(), tcp: tcp}

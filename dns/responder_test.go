@@ -111,8 +111,13 @@ func TestOddRequests(t *testing.T) {
 		}
 	}
 	pointer := append(bytes.Clone(text[:headerLen]), 0xc0, 4, 0, 1, 0, 1)
-	for name, request := range map[string][]byte{"a torn question": text[:len(text)-3], "a header": text[:headerLen], "a pointer": pointer} {
-		if out := r.reply(request, nil, client{}); len(out) < headerLen || out[3]&0xf != mdns.RcodeFormatError || out[0] != text[0] {
+	for name, request := range map[string][]byte{
+		"a torn question": text[:len(text)-3],
+		"a header":        text[:headerLen],
+		"a pointer":       pointer,
+	} {
+		out := r.reply(request, nil, client{})
+		if len(out) < headerLen || out[3]&0xf != mdns.RcodeFormatError || out[0] != text[0] {
 			t.Errorf("%s: %x", name, out)
 		}
 	}

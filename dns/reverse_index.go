@@ -8,8 +8,8 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// reverseIndex maps addresses to the IDs of the services that own them, for PTR queries. An address may have several owners.
-// It is an ordered set with 8 bytes per IPv4 address.
+// reverseIndex maps addresses to the IDs of the services that own them, for PTR queries. An address may have several
+// owners. It is an ordered set with 8 bytes per IPv4 address.
 type reverseIndex struct {
 	trees any // *ownerTrees, which each importer of this package would compile again if it could reach the type
 }

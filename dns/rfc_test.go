@@ -66,8 +66,11 @@ func TestRFCs(t *testing.T) {
 		}
 	}
 	for _, r := range [][3]string{
-		{"*.9.0.10.in-addr.arpa.", "PTR", "any.test."}, {"8.0.0.10.in-addr.arpa.", "CNAME", "8.0-8.0.0.10.in-addr.arpa."},
-		{"8.0-8.0.0.10.in-addr.arpa.", "PTR", "eight.test."}, {"9.0.0.10.in-addr.arpa.", "CNAME", "nothing"}, {"b.a.web.shop.svc", "A", "10.0.0.1"},
+		{"*.9.0.10.in-addr.arpa.", "PTR", "any.test."},
+		{"8.0.0.10.in-addr.arpa.", "CNAME", "8.0-8.0.0.10.in-addr.arpa."},
+		{"8.0-8.0.0.10.in-addr.arpa.", "PTR", "eight.test."},
+		{"9.0.0.10.in-addr.arpa.", "CNAME", "nothing"},
+		{"b.a.web.shop.svc", "A", "10.0.0.1"},
 	} {
 		if err := cluster.Set(r[0], Record{Type: r[1], Data: r[2]}); err != nil {
 			t.Fatal(err)
@@ -77,7 +80,9 @@ func TestRFCs(t *testing.T) {
 	for _, c := range cases {
 		t.Run(c[0], func(t *testing.T) {
 			if lines, load := strings.CutPrefix(c[1], "refused "); load {
-				if err := newZone(t, ZoneConfig{Origin: "test."}).Load(strings.NewReader(strings.ReplaceAll(lines, " + ", "\n"))); err == nil {
+				err := newZone(t, ZoneConfig{Origin: "test."}).Load(strings.NewReader(strings.ReplaceAll(lines, " + ",
+					"\n")))
+				if err == nil {
 					t.Error("was loaded")
 				}
 				return
@@ -124,7 +129,13 @@ func TestRFCs(t *testing.T) {
 
 // headerBits are the flags in the second 16-bit word of the header.
 var headerBits = map[string]uint16{
-	"aa": flagAuthoritative, "tc": flagTruncated, "rd": flagRecursion, "ra": flagAvailable, "z": 1 << 6, "ad": flagAuthentic, "cd": flagChecking,
+	"aa": flagAuthoritative,
+	"tc": flagTruncated,
+	"rd": flagRecursion,
+	"ra": flagAvailable,
+	"z":  1 << 6,
+	"ad": flagAuthentic,
+	"cd": flagChecking,
 }
 
 // rfcRequest encodes the request of a case.
@@ -205,8 +216,11 @@ func rfcReply(m *mdns.Msg) (text [4]string) {
 	for _, b := range []struct {
 		name string
 		set  bool
-	}{{"aa", m.Authoritative}, {"tc", m.Truncated}, {"rd", m.RecursionDesired}, {"ra", m.RecursionAvailable}, {"z", m.Zero},
-		{"ad", m.AuthenticatedData}, {"cd", m.CheckingDisabled}} {
+	}{
+		{"aa", m.Authoritative}, {"tc", m.Truncated}, {"rd", m.RecursionDesired}, {"ra", m.RecursionAvailable},
+		{"z", m.Zero},
+		{"ad", m.AuthenticatedData}, {"cd", m.CheckingDisabled},
+	} {
 		if b.set {
 			text[0] += " " + b.name
 		}
@@ -243,7 +257,9 @@ func rfcReply(m *mdns.Msg) (text [4]string) {
 }
 
 // startFakeUpstream starts an upstream on a separate host that calls answer for each query.
-func startFakeUpstream(t *testing.T, n *memnet.Net, answer func(q *mdns.Msg, from net.Addr)) (net.PacketConn, netip.AddrPort) {
+func startFakeUpstream(
+	t *testing.T, n *memnet.Net, answer func(q *mdns.Msg, from net.Addr),
+) (net.PacketConn, netip.AddrPort) {
 	t.Helper()
 	pc, err := n.Host("up").ListenPacket(t.Context(), "udp", ":53")
 	if err != nil {
@@ -294,8 +310,8 @@ func upstreamReply(t *testing.T, q *mdns.Msg, text string) []byte {
 	return out
 }
 
-// Which answers a forwarder caches, and for how long. Each case repeats a query after the upstream has changed its answer or
-// gone silent.
+// Which answers a forwarder caches, and for how long. Each case repeats a query after the upstream has changed its
+// answer or gone silent.
 func TestRFCsOnCaching(t *testing.T) {
 	const (
 		a, b   = "NOERROR; x.up. 60 A 192.0.2.1", "NOERROR; x.up. 60 A 192.0.2.2"
@@ -341,7 +357,10 @@ func TestRFCsOnCaching(t *testing.T) {
 						pc.WriteTo(upstreamReply(t, q, now), from)
 					}
 				})
-				srv := serveInMemory(t, n, Config{Recursion: hostPrefix(n.Host("client")), Routes: map[string]Source{".": startForwarder(t, n, up)}})
+				srv := serveInMemory(t, n, Config{
+					Recursion: hostPrefix(n.Host("client")),
+					Routes:    map[string]Source{".": startForwarder(t, n, up)},
+				})
 				defer srv.Close()
 				askFrom(t, n, "client", questionA("x.up."))
 				synctest.Wait()
@@ -415,10 +434,14 @@ func TestRFCsOnForgeries(t *testing.T) {
 					time.Sleep(time.Millisecond)
 					pc.WriteTo(upstreamReply(t, q, "NOERROR; x.up. 60 A 192.0.2.1"), from)
 				})
-				srv := serveInMemory(t, n, Config{Recursion: hostPrefix(n.Host("client")), Routes: map[string]Source{".": startForwarder(t, n, up)}})
+				srv := serveInMemory(t, n, Config{
+					Recursion: hostPrefix(n.Host("client")),
+					Routes:    map[string]Source{".": startForwarder(t, n, up)},
+				})
 				defer srv.Close()
 				for range 2 { // the cache is not poisoned either
-					if m := askFrom(t, n, "client", questionA("x.up.")); m == nil || rfcReply(m)[1] != "x.up. 60 A 192.0.2.1" {
+					m := askFrom(t, n, "client", questionA("x.up."))
+					if m == nil || rfcReply(m)[1] != "x.up. 60 A 192.0.2.1" {
 						t.Errorf("%v", m)
 					}
 				}
@@ -427,9 +450,9 @@ func TestRFCsOnForgeries(t *testing.T) {
 	}
 }
 
-// Each case is a script for a TCP connection. ask=1 sends a query with ID 1, and ask=1+2 sends two at once. slow=1 sends a
-// query that takes the server half a second, and drip=1 sends one byte by byte. get=1 expects the reply with ID 1, and end
-// expects the connection to close.
+// Each case is a script for a TCP connection. ask=1 sends a query with ID 1, and ask=1+2 sends two at once. slow=1
+// sends a query that takes the server half a second, and drip=1 sends one byte by byte. get=1 expects the reply with ID
+// 1, and end expects the connection to close.
 func TestRFCsOnTCP(t *testing.T) {
 	for name, script := range map[string]string{
 		"1035 4.2.2 a length comes first":             "ask=1 get=1",
@@ -451,7 +474,10 @@ func TestRFCsOnTCP(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n := memnet.New(memnet.Config{Seed: 1})
 				defer n.Close()
-				srv := serveInMemory(t, n, Config{Recursion: hostPrefix(n.Host("client")), Routes: map[string]Source{"cluster.local": webZone(t), ".": &slowSource{records: 1}}})
+				srv := serveInMemory(t, n, Config{
+					Recursion: hostPrefix(n.Host("client")),
+					Routes:    map[string]Source{"cluster.local": webZone(t), ".": &slowSource{records: 1}},
+				})
 				defer srv.Close()
 				c, err := n.Host("client").DialContext(t.Context(), "tcp", "server:53")
 				if err != nil {

@@ -8,7 +8,8 @@ import (
 	mdns "github.com/miekg/dns"
 )
 
-// suffixTable maps domains to values and finds the longest match for a name. Once filled, it is safe for concurrent reads.
+// suffixTable maps domains to values and finds the longest match for a name. Once filled, it is safe for concurrent
+// reads.
 type suffixTable[T comparable] struct {
 	values map[string]T // by canonical name
 

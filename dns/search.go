@@ -13,9 +13,9 @@ const searchDomain = "ap.k8s.io."
 type searchSource struct{ *Zone }
 
 // Search returns a route, such as "cluster.local.ap.k8s.io.", and a source for it that walks a pod's search list on the
-// server. If the only search domain in /etc/resolv.conf is "search.shop.cluster.local.ap.k8s.io", pods in the namespace shop
-// resolve "web", "web.shop" and "www.example.com" with one query each instead of up to four. Names that are not in the zone
-// go to the matching [Forwarder], if there is one.
+// server. If the only search domain in /etc/resolv.conf is "search.shop.cluster.local.ap.k8s.io", pods in the namespace
+// shop resolve "web", "web.shop" and "www.example.com" with one query each instead of up to four. Names that are not in
+// the zone go to the matching [Forwarder], if there is one.
 func (z *Zone) Search() (string, Source) { return z.origin + searchDomain, searchSource{z} }
 
 // answerSearch fills in a CNAME to the first name of the search list that exists, followed by that name's records.
@@ -27,11 +27,21 @@ func (s searchSource) answerSearch(m *slowReply, name string, qtype uint16) {
 		return
 	}
 	short, namespace := list[:at+1], list[at+len(".search."):]
-	for _, full := range []string{short + namespace + ".svc." + s.origin, short + "svc." + s.origin, short + s.origin, short} {
+	for _, full := range []string{
+		short + namespace + ".svc." + s.origin,
+		short + "svc." + s.origin,
+		short + s.origin,
+		short,
+	} {
 		if _, ok := mdns.IsDomainName(full); !ok || !mdns.IsSubDomain(s.origin, full) {
 			continue
 		}
-		found := slowReply{Msg: new(mdns.Msg).SetQuestion(full, qtype), view: m.view, maxRecords: m.maxRecords, self: m.self}
+		found := slowReply{
+			Msg:        new(mdns.Msg).SetQuestion(full, qtype),
+			view:       m.view,
+			maxRecords: m.maxRecords,
+			self:       m.self,
+		}
 		found.Id, found.fetches = m.Id, m.fetches
 		s.Zone.answerSlow(&found, full, qtype)
 		if found.Rcode != mdns.RcodeNameError {

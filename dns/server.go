@@ -62,8 +62,8 @@ type Server struct {
 	fault        error
 }
 
-// Open listens on all addresses and serves until Close. The error joins a [*clusterparts.FieldError] for each invalid field,
-// or wraps [ErrAddrInUse] if an address is taken. After an error nothing is left open.
+// Open listens on all addresses and serves until Close. The error joins a [*clusterparts.FieldError] for each invalid
+// field, or wraps [ErrAddrInUse] if an address is taken. After an error nothing is left open.
 func Open(cfg Config) (*Server, error) {
 	s, err := newServer(&cfg)
 	if err != nil {
@@ -141,7 +141,8 @@ func (s *Server) Addr() netip.AddrPort { return s.addrs[0] }
 // Done is closed once the server has stopped, by Close or because a socket failed.
 func (s *Server) Done() <-chan struct{} { return s.done }
 
-// Err returns nil while the server runs, [clusterparts.ErrClosed] after Close, and otherwise the failure that stopped it.
+// Err returns nil while the server runs, [clusterparts.ErrClosed] after Close, and otherwise the failure that stopped
+// it.
 func (s *Server) Err() error {
 	select {
 	case <-s.done:
@@ -198,8 +199,8 @@ func (s *Server) closeSockets() {
 	}
 }
 
-// Ready reports whether the server should receive clients: it is running, Shutdown has not been called, and all its zones
-// are synced.
+// Ready reports whether the server should receive clients: it is running, Shutdown has not been called, and all its
+// zones are synced.
 func (s *Server) Ready() bool {
 	s.mu.Lock()
 	leaving := s.shuttingDown
@@ -215,9 +216,9 @@ func (s *Server) Ready() bool {
 	return true
 }
 
-// Shutdown stops the server gracefully. It keeps serving for Config.LameDuck, then stops accepting connections, answers the
-// requests in transit on existing connections, and closes. UDP is served until the end. If ctx ends first, connections are
-// cut and its error is returned.
+// Shutdown stops the server gracefully. It keeps serving for Config.LameDuck, then stops accepting connections, answers
+// the requests in transit on existing connections, and closes. UDP is served until the end. If ctx ends first,
+// connections are cut and its error is returned.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
 	s.shuttingDown = true

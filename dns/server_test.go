@@ -46,7 +46,8 @@ func TestBrokenSocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-srv.Done()
-	if err := srv.Err(); err == nil || errors.Is(err, clusterparts.ErrClosed) || strings.Count(logged.String(), "\n") != 1 {
+	if err := srv.Err(); err == nil || errors.Is(err, clusterparts.ErrClosed) ||
+		strings.Count(logged.String(), "\n") != 1 {
 		t.Errorf("%v, logged %q", err, logged.String())
 	}
 	if err := srv.Close(); err != nil {
@@ -56,15 +57,31 @@ func TestBrokenSocket(t *testing.T) {
 
 func TestOpenRefuses(t *testing.T) {
 	leak.Check(t)
-	_, err := Open(Config{Listen: []string{"nonsense", "127.0.0.1:0"}, Routes: map[string]Source{"a..b": nil, "*.b": nil}, AnsweredNames: []string{"a.", "*.b"}, MaxUDP: 100, MaxTCP: -1, TCPIdle: time.Nanosecond,
-		Clients: make([]netip.Prefix, 1), Recursion: make([]netip.Prefix, 1), RateLimit: -1, LameDuck: time.Hour, QueryLogEvery: -1})
-	for _, path := range []string{"Listen[0]", `Routes["a..b"]`, `Routes["*.b"]`, "AnsweredNames[1]", "MaxUDP", "MaxTCP", "TCPIdle", "Clients[0]", "Recursion[0]", "RateLimit", "LameDuck", "QueryLogEvery"} {
+	_, err := Open(Config{
+		Listen:        []string{"nonsense", "127.0.0.1:0"},
+		Routes:        map[string]Source{"a..b": nil, "*.b": nil},
+		AnsweredNames: []string{"a.", "*.b"},
+		MaxUDP:        100,
+		MaxTCP:        -1,
+		TCPIdle:       time.Nanosecond,
+		Clients:       make([]netip.Prefix, 1),
+		Recursion:     make([]netip.Prefix, 1),
+		RateLimit:     -1,
+		LameDuck:      time.Hour,
+		QueryLogEvery: -1,
+	})
+	for _, path := range []string{
+		"Listen[0]", `Routes["a..b"]`, `Routes["*.b"]`, "AnsweredNames[1]", "MaxUDP", "MaxTCP", "TCPIdle", "Clients[0]",
+		"Recursion[0]", "RateLimit", "LameDuck", "QueryLogEvery",
+	} {
 		if !strings.Contains(fmt.Sprint(err), "dns.Config: "+path) {
 			t.Errorf("%s is not named: %v", path, err)
 		}
 	}
 	// A caller that ignores NewZone's error has a nil zone.
-	_, err = Open(Config{Routes: map[string]Source{"a.": nil, "b.": (*Zone)(nil), "c.": (*Forwarder)(nil), "d.": Custom(nil)}})
+	_, err = Open(Config{
+		Routes: map[string]Source{"a.": nil, "b.": (*Zone)(nil), "c.": (*Forwarder)(nil), "d.": Custom(nil)},
+	})
 	for _, name := range []string{"a.", "b.", "c.", "d."} {
 		if !strings.Contains(fmt.Sprint(err), fmt.Sprintf("Routes[%q]: nil", name)) {
 			t.Errorf("%s is not named: %v", name, err)
@@ -73,20 +90,30 @@ func TestOpenRefuses(t *testing.T) {
 	if _, err := Open(Config{}); !strings.Contains(fmt.Sprint(err), "Routes") {
 		t.Error(err)
 	}
-	_, err = NewZone(ZoneConfig{Origin: "a..b", TTL: 1500 * time.Millisecond, Reverse: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), {}},
-		Namespaces: []string{"a.b"}, Pods: "all"})
+	_, err = NewZone(ZoneConfig{
+		Origin:     "a..b",
+		TTL:        1500 * time.Millisecond,
+		Reverse:    []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), {}},
+		Namespaces: []string{"a.b"},
+		Pods:       "all",
+	})
 	for _, path := range []string{"Origin", "TTL", "Reverse[0]", "Reverse[1]", "Namespaces[0]", "Pods"} {
 		if !strings.Contains(fmt.Sprint(err), "dns.ZoneConfig: "+path) {
 			t.Errorf("%s is not named: %v", path, err)
 		}
 	}
 	srv := serveZones(t, newZone(t, ZoneConfig{}))
-	_, err = Open(Config{Listen: []string{"127.0.0.1:0", srv.Addr().String()}, Routes: map[string]Source{".": newZone(t, ZoneConfig{})}})
+	_, err = Open(Config{
+		Listen: []string{"127.0.0.1:0", srv.Addr().String()},
+		Routes: map[string]Source{".": newZone(t, ZoneConfig{})},
+	})
 	var oe *net.OpError
 	if !errors.As(err, &oe) || !errors.Is(err, ErrAddrInUse) || strings.Contains(err.Error(), "\n") {
 		t.Errorf("an address in use: %v", err)
 	}
-	if _, err := Open(Config{Routes: map[string]Source{"a.": newZone(t, ZoneConfig{}), "A": newZone(t, ZoneConfig{})}}); !strings.Contains(fmt.Sprint(err), "Routes") {
+	if _, err := Open(Config{
+		Routes: map[string]Source{"a.": newZone(t, ZoneConfig{}), "A": newZone(t, ZoneConfig{})},
+	}); !strings.Contains(fmt.Sprint(err), "Routes") {
 		t.Errorf("one route twice: %v", err)
 	}
 	for _, listen := range []string{":0", "localhost:0"} {
@@ -110,8 +137,11 @@ func TestOpenRefuses(t *testing.T) {
 // Callers of Resolve may pass IPv4-mapped addresses and addresses with zones.
 func TestClientsWithOddAddresses(t *testing.T) {
 	var asked []netip.Addr
-	srv, err := Open(Config{Routes: map[string]Source{"cluster.local": webZone(t)}, View: func(a netip.Addr) *View { asked = append(asked, a); return nil },
-		Clients: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fe80::/10")}})
+	srv, err := Open(Config{
+		Routes:  map[string]Source{"cluster.local": webZone(t)},
+		View:    func(a netip.Addr) *View { asked = append(asked, a); return nil },
+		Clients: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fe80::/10")},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -122,7 +152,8 @@ func TestClientsWithOddAddresses(t *testing.T) {
 	}
 	for _, from := range []string{"[::ffff:10.1.1.1]:1", "[fe80::1%eth0]:1"} {
 		var m mdns.Msg
-		if reply, err := srv.Resolve(t.Context(), netip.MustParseAddrPort(from), text); err != nil || m.Unpack(reply) != nil || m.Rcode != mdns.RcodeSuccess {
+		reply, err := srv.Resolve(t.Context(), netip.MustParseAddrPort(from), text)
+		if err != nil || m.Unpack(reply) != nil || m.Rcode != mdns.RcodeSuccess {
 			t.Errorf("%s: %v %v", from, err, &m)
 		}
 	}
@@ -155,7 +186,9 @@ func TestView(t *testing.T) {
 		defer n.Close()
 		shop, stranger := &View{Namespaces: map[string]bool{"shop": true}}, n.Host("stranger").Addr()
 		z := webZone(t)
-		if err := errors.Join(z.Set("www", Record{Type: "CNAME", Data: "web.bank.svc"}), z.Set("x.bank.svc", Record{Type: "A", Data: "10.0.0.3"})); err != nil {
+		err := errors.Join(z.Set("www", Record{Type: "CNAME", Data: "web.bank.svc"}),
+			z.Set("x.bank.svc", Record{Type: "A", Data: "10.0.0.3"}))
+		if err != nil {
 			t.Fatal(err)
 		}
 		routes := map[string]Source{}
@@ -170,8 +203,12 @@ func TestView(t *testing.T) {
 		}})
 		defer srv.Close()
 		for _, q := range []*mdns.Msg{
-			questionA("web.bank.svc.cluster.local."), questionA("bank.svc.cluster.local."), questionA("x.bank.svc.cluster.local."), questionA("www.cluster.local."),
-			new(mdns.Msg).SetQuestion("_http._tcp.web.bank.svc.cluster.local.", mdns.TypeSRV), new(mdns.Msg).SetQuestion("2.0.0.10.in-addr.arpa.", mdns.TypePTR),
+			questionA("web.bank.svc.cluster.local."),
+			questionA("bank.svc.cluster.local."),
+			questionA("x.bank.svc.cluster.local."),
+			questionA("www.cluster.local."),
+			new(mdns.Msg).SetQuestion("_http._tcp.web.bank.svc.cluster.local.", mdns.TypeSRV),
+			new(mdns.Msg).SetQuestion("2.0.0.10.in-addr.arpa.", mdns.TypePTR),
 		} {
 			if m := askFrom(t, n, "friend", q); m == nil || m.Rcode != mdns.RcodeSuccess {
 				t.Errorf("who is shown all: %v", m)
@@ -225,7 +262,9 @@ func TestQueryLog(t *testing.T) {
 		}
 		srv.Close()
 		want := fmt.Sprintf("client=%v", n.Host("client").Addr())
-		if text := logged.String(); strings.Count(text, "\n") != 3 || !strings.Contains(text, want) || !strings.Contains(text, "name="+webName+" type=A rcode=NOERROR") {
+		text := logged.String()
+		if strings.Count(text, "\n") != 3 || !strings.Contains(text, want) ||
+			!strings.Contains(text, "name="+webName+" type=A rcode=NOERROR") {
 			t.Error(text)
 		}
 	})
@@ -241,7 +280,8 @@ func TestAnswersFromTheAddressAsked(t *testing.T) {
 	defer srv.Close()
 	for _, host := range []string{"127.0.0.1", "::1"} {
 		c := mdns.Client{Timeout: 10 * time.Second}
-		m, _, err := c.Exchange(questionA(webName), netip.AddrPortFrom(netip.MustParseAddr(host), srv.Addr().Port()).String())
+		m, _, err := c.Exchange(questionA(webName),
+			netip.AddrPortFrom(netip.MustParseAddr(host), srv.Addr().Port()).String())
 		if err != nil || len(m.Answer) != 1 {
 			t.Errorf("%s: %v %v", host, m, err)
 		}

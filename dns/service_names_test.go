@@ -15,13 +15,14 @@ import (
 )
 
 func TestSpecification(t *testing.T) {
-	dnstest.CheckSpecification(t, func(t *testing.T, origin string, reverse []netip.Prefix, services []clusterparts.Service) string {
-		z := newZone(t, ZoneConfig{Origin: origin, Reverse: reverse})
-		if err := z.Apply(services); err != nil {
-			t.Fatal(err)
-		}
-		return serveZones(t, z).Addr().String()
-	})
+	dnstest.CheckSpecification(t,
+		func(t *testing.T, origin string, reverse []netip.Prefix, services []clusterparts.Service) string {
+			z := newZone(t, ZoneConfig{Origin: origin, Reverse: reverse})
+			if err := z.Apply(services); err != nil {
+				t.Fatal(err)
+			}
+			return serveZones(t, z).Addr().String()
+		})
 }
 
 func TestUnsyncedIsServfail(t *testing.T) {
@@ -52,15 +53,24 @@ func TestUnsyncedIsServfail(t *testing.T) {
 func TestEmptyNonTerminals(t *testing.T) {
 	z := newZone(t, ZoneConfig{})
 	srv := serveZones(t, z)
-	if err := errors.Join(z.Apply([]clusterparts.Service{webService("10.0.0.1")}), z.Set("a.b.c", Record{Type: "TXT", Data: "x"})); err != nil {
+	err := errors.Join(z.Apply([]clusterparts.Service{webService("10.0.0.1")}),
+		z.Set("a.b.c", Record{Type: "TXT", Data: "x"}))
+	if err != nil {
 		t.Fatal(err)
 	}
 	for name, rcode := range map[string]int{
-		"cluster.local.": mdns.RcodeSuccess, "svc.cluster.local.": mdns.RcodeSuccess, "shop.svc.cluster.local.": mdns.RcodeSuccess,
-		"_tcp.web.shop.svc.cluster.local.": mdns.RcodeSuccess, "c.cluster.local.": mdns.RcodeSuccess, "b.c.cluster.local.": mdns.RcodeSuccess,
-		"dns-version.cluster.local.": mdns.RcodeSuccess, "empty.svc.cluster.local.": mdns.RcodeNameError,
-		"_udp.web.shop.svc.cluster.local.": mdns.RcodeNameError, "x.c.cluster.local.": mdns.RcodeNameError,
-		"10-0-0-1.shop.pod.cluster.local.": mdns.RcodeNameError, "elsewhere.test.": mdns.RcodeRefused,
+		"cluster.local.":                   mdns.RcodeSuccess,
+		"svc.cluster.local.":               mdns.RcodeSuccess,
+		"shop.svc.cluster.local.":          mdns.RcodeSuccess,
+		"_tcp.web.shop.svc.cluster.local.": mdns.RcodeSuccess,
+		"c.cluster.local.":                 mdns.RcodeSuccess,
+		"b.c.cluster.local.":               mdns.RcodeSuccess,
+		"dns-version.cluster.local.":       mdns.RcodeSuccess,
+		"empty.svc.cluster.local.":         mdns.RcodeNameError,
+		"_udp.web.shop.svc.cluster.local.": mdns.RcodeNameError,
+		"x.c.cluster.local.":               mdns.RcodeNameError,
+		"10-0-0-1.shop.pod.cluster.local.": mdns.RcodeNameError,
+		"elsewhere.test.":                  mdns.RcodeRefused,
 	} {
 		m := queryUDP(t, srv, name, "A")
 		if m.Rcode != rcode || len(m.Answer) != 0 {
@@ -73,7 +83,10 @@ func TestEmptyNonTerminals(t *testing.T) {
 }
 
 func TestServices(t *testing.T) {
-	z := newZone(t, ZoneConfig{TTL: 30 * time.Second, Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")}})
+	z := newZone(t, ZoneConfig{
+		TTL:     30 * time.Second,
+		Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")},
+	})
 	srv := serveZones(t, z)
 	alias := clusterparts.Service{Namespace: "shop", Name: "alias", ExternalName: "Web.shop.svc.cluster.local"}
 	away := clusterparts.Service{Namespace: "shop", Name: "away", ExternalName: "www.example.com."}
@@ -126,7 +139,9 @@ func TestServices(t *testing.T) {
 
 // Resolvers that walk a reverse name label by label (QNAME minimization) find exactly the existing addresses.
 func TestReverseWalk(t *testing.T) {
-	z := newZone(t, ZoneConfig{Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")}})
+	z := newZone(t, ZoneConfig{
+		Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")},
+	})
 	srv := serveZones(t, z)
 	if err := z.Apply([]clusterparts.Service{webService("10.1.2.3", "fd00::1"), headlessService(2)}); err != nil {
 		t.Fatal(err)
@@ -140,18 +155,28 @@ func TestReverseWalk(t *testing.T) {
 		}
 	}
 	check(map[string]int{
-		"2.1.10.in-addr.arpa.": mdns.RcodeSuccess, "1.10.in-addr.arpa.": mdns.RcodeSuccess, "10.in-addr.arpa.": mdns.RcodeSuccess,
-		"9.1.10.in-addr.arpa.": mdns.RcodeNameError, "2.10.in-addr.arpa.": mdns.RcodeNameError, "0.0.d.f.ip6.arpa.": mdns.RcodeSuccess,
-		"1.0.d.f.ip6.arpa.": mdns.RcodeNameError, "x.10.in-addr.arpa.": mdns.RcodeNameError,
+		"2.1.10.in-addr.arpa.": mdns.RcodeSuccess,
+		"1.10.in-addr.arpa.":   mdns.RcodeSuccess,
+		"10.in-addr.arpa.":     mdns.RcodeSuccess,
+		"9.1.10.in-addr.arpa.": mdns.RcodeNameError,
+		"2.10.in-addr.arpa.":   mdns.RcodeNameError,
+		"0.0.d.f.ip6.arpa.":    mdns.RcodeSuccess,
+		"1.0.d.f.ip6.arpa.":    mdns.RcodeNameError,
+		"x.10.in-addr.arpa.":   mdns.RcodeNameError,
 	})
 	if err := errors.Join(z.DeleteService("shop/web"), z.DeleteService("shop/web")); err != nil {
 		t.Fatal(err)
 	}
-	check(map[string]int{"2.1.10.in-addr.arpa.": mdns.RcodeNameError, "1.10.in-addr.arpa.": mdns.RcodeSuccess, "0.0.d.f.ip6.arpa.": mdns.RcodeNameError})
+	check(map[string]int{
+		"2.1.10.in-addr.arpa.": mdns.RcodeNameError,
+		"1.10.in-addr.arpa.":   mdns.RcodeSuccess,
+		"0.0.d.f.ip6.arpa.":    mdns.RcodeNameError,
+	})
 	if err := z.Set("7.0.9.10.in-addr.arpa.", Record{Type: "PTR", Data: "host.corp.test."}); err != nil {
 		t.Fatal(err)
 	}
-	if got := answerData(queryUDP(t, srv, "7.0.9.10.in-addr.arpa.", "PTR")); !slices.Equal(got, []string{"host.corp.test."}) {
+	got := answerData(queryUDP(t, srv, "7.0.9.10.in-addr.arpa.", "PTR"))
+	if !slices.Equal(got, []string{"host.corp.test."}) {
 		t.Errorf("a plain PTR: %v", got)
 	}
 	check(map[string]int{"0.9.10.in-addr.arpa.": mdns.RcodeSuccess, "8.0.9.10.in-addr.arpa.": mdns.RcodeNameError})
@@ -172,16 +197,19 @@ func TestGoResolver(t *testing.T) {
 	r := &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, srv.Addr().String())
 	}}
-	if got, err := r.LookupHost(t.Context(), "web.shop.svc.cluster.local."); err != nil || !slices.Equal(got, []string{"10.0.0.1"}) {
+	got, err := r.LookupHost(t.Context(), "web.shop.svc.cluster.local.")
+	if err != nil || !slices.Equal(got, []string{"10.0.0.1"}) {
 		t.Errorf("%v %v", got, err)
 	}
 	if got, err := r.LookupHost(t.Context(), "db.shop.svc.cluster.local."); err != nil || len(got) != 40 {
 		t.Errorf("%d %v", len(got), err)
 	}
-	if _, got, err := r.LookupSRV(t.Context(), "peer", "tcp", "db.shop.svc.cluster.local."); err != nil || len(got) != 40 || got[0].Port != 7000 {
+	if _, got, err := r.LookupSRV(t.Context(), "peer", "tcp", "db.shop.svc.cluster.local."); err != nil ||
+		len(got) != 40 || got[0].Port != 7000 {
 		t.Errorf("%d %v", len(got), err)
 	}
-	if got, err := r.LookupAddr(t.Context(), "10.1.0.3"); err != nil || !slices.Equal(got, []string{"db-3.db.shop.svc.cluster.local."}) {
+	if got, err := r.LookupAddr(t.Context(), "10.1.0.3"); err != nil ||
+		!slices.Equal(got, []string{"db-3.db.shop.svc.cluster.local."}) {
 		t.Errorf("%v %v", got, err)
 	}
 	var de *net.DNSError

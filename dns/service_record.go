@@ -6,7 +6,8 @@ import (
 	"strings"
 )
 
-// serviceRecord is the immutable, compact form of one service. Everything that common answers need is contiguous in data.
+// serviceRecord is the immutable, compact form of one service. Everything that common answers need is contiguous in
+// data.
 type serviceRecord struct {
 	data   string // the sections, concatenated
 	ends   [numDataSections]uint32

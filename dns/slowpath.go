@@ -32,8 +32,8 @@ type slowReply struct {
 	maxRecords int           // more records than can fit in the reply; 0: no limit
 }
 
-// answerSlow fills in reply, which holds the question. name is the query name in lower case. Owner names in the answer keep
-// the case of the question (0x20 encoding).
+// answerSlow fills in reply, which holds the question. name is the query name in lower case. Owner names in the answer
+// keep the case of the question (0x20 encoding).
 func (z *Zone) answerSlow(reply *slowReply, name string, qtype uint16) {
 	reply.Authoritative = true
 	z.mu.RLock()
@@ -83,8 +83,8 @@ type zoneLookup struct {
 	matches int // number of records of the query type, and of CNAMEs that leave the zone
 }
 
-// answerName answers for one name and follows CNAMEs. owner is the name as it appears in the answer; name is its lower-case
-// form.
+// answerName answers for one name and follows CNAMEs. owner is the name as it appears in the answer; name is its
+// lower-case form.
 func (l *zoneLookup) answerName(owner, name string, depth int) nameStatus {
 	z := l.zone
 	if depth > 0 && !mdns.IsSubDomain(z.origin, name) {
@@ -240,12 +240,15 @@ func (l *zoneLookup) answerClusterName(owner string, labels []string, depth int)
 		return nameMissing
 	case n == 3:
 		return l.answerService(owner, r, depth)
-	case r.kind == kindHeadless && (n == 4 && labels[0] == "_zone" || n == 5 && labels[1] == "_zone" && (labels[0] == "pin" || labels[0] == "prefer")):
+	case r.kind == kindHeadless && (n == 4 && labels[0] == "_zone" ||
+		n == 5 && labels[1] == "_zone" && (labels[0] == "pin" || labels[0] == "prefer")):
 		return nameExists
 	case n == 4:
 		return l.answerEndpoint(owner, r, labels[0])
 	case n == 5:
-		return l.answerSRV(owner, r, anyEndpoint, func(p *namedPort) bool { return "_"+p.name == labels[0] && p.proto == labels[1] })
+		return l.answerSRV(owner, r, anyEndpoint, func(p *namedPort) bool {
+			return "_"+p.name == labels[0] && p.proto == labels[1]
+		})
 	case n > 5 && labels[n-4] == "_zone" && r.kind == kindHeadless:
 		return l.answerTopologyZone(owner, r, strings.Join(labels[:n-5], "."), labels[n-5])
 	}
@@ -272,7 +275,10 @@ func (l *zoneLookup) answerPod(owner string, labels []string) nameStatus {
 
 func (l *zoneLookup) answerService(owner string, r *serviceRecord, depth int) nameStatus {
 	if r.kind == kindExternalName {
-		l.reply.Answer = append(l.reply.Answer, &mdns.CNAME{Hdr: l.zone.rrHeader(owner, mdns.TypeCNAME), Target: r.alias})
+		l.reply.Answer = append(l.reply.Answer, &mdns.CNAME{
+			Hdr:    l.zone.rrHeader(owner, mdns.TypeCNAME),
+			Target: r.alias,
+		})
 		if l.qtype == mdns.TypeCNAME {
 			l.matches++
 			return nameExists
@@ -288,7 +294,8 @@ func (l *zoneLookup) answerService(owner string, r *serviceRecord, depth int) na
 	return nameExists
 }
 
-// forEachUntilFull calls f with indexes below n until the reply is full, so that a large service cannot delay other queries.
+// forEachUntilFull calls f with indexes below n until the reply is full, so that a large service cannot delay other
+// queries.
 func (l *zoneLookup) forEachUntilFull(n int, f func(i int)) {
 	first, limit := 0, l.reply.maxRecords
 	if limit > 0 && n > limit {
@@ -349,9 +356,11 @@ func (l *zoneLookup) addAddrAnswer(owner string, a netip.Addr) {
 	}
 }
 
-// answerSRV answers with the matching ports. The targets are the chosen endpoints of a headless service, or else the service
-// itself.
-func (l *zoneLookup) answerSRV(owner string, r *serviceRecord, chosen func(int) bool, matchPort func(*namedPort) bool) nameStatus {
+// answerSRV answers with the matching ports. The targets are the chosen endpoints of a headless service, or else the
+// service itself.
+func (l *zoneLookup) answerSRV(
+	owner string, r *serviceRecord, chosen func(int) bool, matchPort func(*namedPort) bool,
+) nameStatus {
 	self := r.data[:r.ends[dataNamespace]] + ".svc." + l.zone.origin
 	var srvs []*mdns.SRV
 	found := false
@@ -405,7 +414,8 @@ func (l *zoneLookup) answerReverse(owner, name string) nameStatus {
 	p, ok := parseReverseName([]byte(name))
 	if !p.IsSingleIP() {
 		// In a restricted view all partial reverse names exist, so that they reveal nothing about hidden addresses.
-		if plain := z.staticNodeAt(name); plain.below > 0 || ok && (l.reply.view.isRestricted() || z.owners.anyInPrefix(p)) {
+		plain := z.staticNodeAt(name)
+		if plain.below > 0 || ok && (l.reply.view.isRestricted() || z.owners.anyInPrefix(p)) {
 			return nameExists
 		}
 		return nameMissing
@@ -418,7 +428,10 @@ func (l *zoneLookup) answerReverse(owner, name string) nameStatus {
 		}
 		found = nameExists
 		if l.qtype == mdns.TypePTR {
-			l.addAnswer(&mdns.PTR{Hdr: z.rrHeader(owner, mdns.TypePTR), Ptr: string(z.appendPTRTarget(nil, r, p.Addr()))})
+			l.addAnswer(&mdns.PTR{
+				Hdr: z.rrHeader(owner, mdns.TypePTR),
+				Ptr: string(z.appendPTRTarget(nil, r, p.Addr())),
+			})
 		}
 	})
 	return found

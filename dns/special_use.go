@@ -10,8 +10,9 @@ import (
 // specialUseTTL is the TTL of answers for special-use names, in seconds.
 const specialUseTTL = 3600
 
-// answerSpecialUse returns the reply for a name that must not be forwarded, or nil. Names under localhost have the loopback
-// addresses (RFC 6761, section 6.3), and those under onion do not exist (RFC 7686, section 2). wire is in lower case.
+// answerSpecialUse returns the reply for a name that must not be forwarded, or nil. Names under localhost have the
+// loopback addresses (RFC 6761, section 6.3), and those under onion do not exist (RFC 7686, section 2). wire is in
+// lower case.
 func (s *Server) answerSpecialUse(wire []byte, qtype uint16) []byte {
 	var apex string
 	switch {
@@ -23,7 +24,8 @@ func (s *Server) answerSpecialUse(wire []byte, qtype uint16) []byte {
 		return nil
 	}
 	name, _, err := mdns.UnpackDomainName(wire, 0)
-	if err != nil || !mdns.IsSubDomain(apex, name) || s.router.matchesBelowRoot(name) { // a route to Tor's resolver, say
+	if err != nil || !mdns.IsSubDomain(apex, name) || s.router.matchesBelowRoot(name) {
+		// A route to Tor's resolver, say.
 		return nil
 	}
 	m := new(mdns.Msg).SetQuestion(name, qtype)
@@ -40,7 +42,14 @@ func (s *Server) answerSpecialUse(wire []byte, qtype uint16) []byte {
 	if len(m.Answer) == 0 {
 		h.Name, h.Rrtype = apex, typeSOA
 		m.Ns = []mdns.RR{&mdns.SOA{
-			Hdr: h, Ns: "localhost.", Mbox: "nobody.invalid.", Serial: 1, Refresh: soaRefresh, Retry: soaRetry, Expire: soaExpire, Minttl: specialUseTTL,
+			Hdr:     h,
+			Ns:      "localhost.",
+			Mbox:    "nobody.invalid.",
+			Serial:  1,
+			Refresh: soaRefresh,
+			Retry:   soaRetry,
+			Expire:  soaExpire,
+			Minttl:  specialUseTTL,
 		}}
 	}
 	return packTruncated(m, minUDPSize)

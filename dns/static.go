@@ -21,15 +21,15 @@ type Record struct {
 	Data string        // as in a zone file: "10.0.0.7", "10 mail.corp.test."
 }
 
-// Set replaces all static records of a name. The name is relative to the origin unless it ends in a dot; "@" and "" mean the
-// origin. Names in Data follow the same rule. An absolute name may also be in one of the zone's reverse prefixes. "*.x" is a
-// wildcard for the names below x that do not otherwise exist (RFC 4592).
+// Set replaces all static records of a name. The name is relative to the origin unless it ends in a dot; "@" and ""
+// mean the origin. Names in Data follow the same rule. An absolute name may also be in one of the zone's reverse
+// prefixes. "*.x" is a wildcard for the names below x that do not otherwise exist (RFC 4592).
 //
 // Static records are served even before the zone is synced, and take precedence over a service of the same name.
 //
-// Set returns a [*clusterparts.FieldError] and changes nothing if the records do not parse, conflict (a CNAME beside other
-// records, a duplicate, different TTLs for one type), or delegate (NS below an origin, DNAME). To delegate a name, route
-// it to a [Forwarder]. NS records at an origin replace the generated one.
+// Set returns a [*clusterparts.FieldError] and changes nothing if the records do not parse, conflict (a CNAME beside
+// other records, a duplicate, different TTLs for one type), or delegate (NS below an origin, DNAME). To delegate a
+// name, route it to a [Forwarder]. NS records at an origin replace the generated one.
 func (z *Zone) Set(name string, records ...Record) error {
 	owner, err := z.ownerName(name)
 	if err != nil {
@@ -109,7 +109,8 @@ func (z *Zone) parseStaticRecord(owner string, r Record) (mdns.RR, error) {
 	switch {
 	case !ok:
 		return nil, fmt.Errorf("unknown type %q", r.Type)
-	case code == mdns.TypeSOA || code == mdns.TypeOPT || code == mdns.TypeANY || code == mdns.TypeAXFR || code == mdns.TypeIXFR:
+	case code == mdns.TypeSOA || code == mdns.TypeOPT || code == mdns.TypeANY || code == mdns.TypeAXFR ||
+		code == mdns.TypeIXFR:
 		return nil, fmt.Errorf("type %s cannot be set", typ)
 	case strings.ContainsAny(r.Data, "\n\r"):
 		return nil, errors.New("data spans lines")
@@ -141,8 +142,8 @@ func (z *Zone) validateRecord(rr mdns.RR, others []mdns.RR) error {
 	return nil
 }
 
-// checkRecordConflict rejects a CNAME beside other records (RFC 1034, section 3.6.2), duplicates, and different TTLs within
-// one type (RFC 2181, section 5). Signatures have the TTL of what they sign (RFC 4034, section 3).
+// checkRecordConflict rejects a CNAME beside other records (RFC 1034, section 3.6.2), duplicates, and different TTLs
+// within one type (RFC 2181, section 5). Signatures have the TTL of what they sign (RFC 4034, section 3).
 func checkRecordConflict(rr, other mdns.RR) error {
 	switch a, b := rr.Header().Rrtype, other.Header().Rrtype; {
 	case a == mdns.TypeCNAME && !mayAccompanyCNAME(b), b == mdns.TypeCNAME && !mayAccompanyCNAME(a):

@@ -26,7 +26,11 @@ func TestStaticRecords(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	set("api", Record{Type: "A", Data: "10.0.0.7"}, Record{Type: "aaaa", Data: "fd00::7"}, Record{Type: "TXT", TTL: time.Minute, Data: `"a;b" "c (d)"`})
+	set("api", Record{Type: "A", Data: "10.0.0.7"}, Record{Type: "aaaa", Data: "fd00::7"}, Record{
+		Type: "TXT",
+		TTL:  time.Minute,
+		Data: `"a;b" "c (d)"`,
+	})
 	set("@", Record{Type: "MX", Data: "10 mail"})
 	set("www", Record{Type: "CNAME", Data: "api"})
 	set("out.corp.test.", Record{Type: "CNAME", Data: "www.example.com."})
@@ -34,11 +38,15 @@ func TestStaticRecords(t *testing.T) {
 		name, qtype string
 		want        []string
 	}{
-		{"api.corp.test.", "A", []string{"10.0.0.7"}}, {"API.corp.test.", "AAAA", []string{"fd00::7"}},
-		{"api.corp.test.", "TXT", []string{`"a;b" "c (d)"`}}, {"corp.test.", "MX", []string{"10 mail.corp.test."}},
-		{"www.corp.test.", "A", []string{"10.0.0.7", "api.corp.test."}}, {"out.corp.test.", "A", []string{"www.example.com."}},
+		{"api.corp.test.", "A", []string{"10.0.0.7"}},
+		{"API.corp.test.", "AAAA", []string{"fd00::7"}},
+		{"api.corp.test.", "TXT", []string{`"a;b" "c (d)"`}},
+		{"corp.test.", "MX", []string{"10 mail.corp.test."}},
+		{"www.corp.test.", "A", []string{"10.0.0.7", "api.corp.test."}},
+		{"out.corp.test.", "A", []string{"www.example.com."}},
 	} {
-		if m := queryUDP(t, srv, c.name, c.qtype); !slices.Equal(answerData(m), c.want) || m.Rcode != mdns.RcodeSuccess {
+		m := queryUDP(t, srv, c.name, c.qtype)
+		if !slices.Equal(answerData(m), c.want) || m.Rcode != mdns.RcodeSuccess {
 			t.Errorf("%s %s: %v", c.name, c.qtype, m)
 		}
 	}
@@ -49,10 +57,15 @@ func TestStaticRecords(t *testing.T) {
 		name string
 		rr   []Record
 	}{
-		{"x", []Record{{Type: "A", Data: "10.0.0"}}}, {"x", []Record{{Type: "NOPE", Data: "1"}}}, {"x", []Record{{Type: "A", Data: "fd00::1"}}},
-		{"x", []Record{{Type: "CNAME", Data: "a"}, {Type: "A", Data: "10.0.0.1"}}}, {"x", []Record{{Type: "A", Data: "10.0.0.1\nevil A 6.6.6.6"}}},
-		{"elsewhere.test.", []Record{{Type: "A", Data: "10.0.0.1"}}}, {"x", []Record{{Type: "SOA", Data: "a b 1 2 3 4 5"}}},
-		{"x", []Record{{Type: "A", TTL: -1, Data: "10.0.0.1"}}}, {"a..b", []Record{{Type: "A", Data: "10.0.0.1"}}},
+		{"x", []Record{{Type: "A", Data: "10.0.0"}}},
+		{"x", []Record{{Type: "NOPE", Data: "1"}}},
+		{"x", []Record{{Type: "A", Data: "fd00::1"}}},
+		{"x", []Record{{Type: "CNAME", Data: "a"}, {Type: "A", Data: "10.0.0.1"}}},
+		{"x", []Record{{Type: "A", Data: "10.0.0.1\nevil A 6.6.6.6"}}},
+		{"elsewhere.test.", []Record{{Type: "A", Data: "10.0.0.1"}}},
+		{"x", []Record{{Type: "SOA", Data: "a b 1 2 3 4 5"}}},
+		{"x", []Record{{Type: "A", TTL: -1, Data: "10.0.0.1"}}},
+		{"a..b", []Record{{Type: "A", Data: "10.0.0.1"}}},
 		{strings.Repeat("a", 64), []Record{{Type: "A", Data: "10.0.0.1"}}},
 		{"x", []Record{{Type: "A", Data: "10.0.0.1"}, {Type: "A", Data: "10.0.0.1"}}},
 		{"x", []Record{{Type: "A", Data: "10.0.0.1"}, {Type: "A", Data: "10.0.0.2", TTL: time.Minute}}},
@@ -81,7 +94,13 @@ func TestStaticRecords(t *testing.T) {
 	if err := os.WriteFile(included, []byte("x IN A 10.0.0.1\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for _, bad := range []string{"x IN A 10.0.0.1\ny IN A nonsense\n", "$INCLUDE " + included + "\n", "x.elsewhere.test. IN A 10.0.0.1\n", "x CH TXT a\n", "x 2147483648 IN A 10.0.0.1\n"} {
+	for _, bad := range []string{
+		"x IN A 10.0.0.1\ny IN A nonsense\n",
+		"$INCLUDE " + included + "\n",
+		"x.elsewhere.test. IN A 10.0.0.1\n",
+		"x CH TXT a\n",
+		"x 2147483648 IN A 10.0.0.1\n",
+	} {
 		var fe *clusterparts.FieldError
 		if err := z.Load(strings.NewReader(bad)); !errors.As(err, &fe) {
 			t.Errorf("%q: %v", bad, err)
@@ -90,7 +109,11 @@ func TestStaticRecords(t *testing.T) {
 	if got := answerData(queryUDP(t, srv, "new.corp.test.", "A")); len(got) != 1 {
 		t.Error("a refused file changed something")
 	}
-	if err := errors.Join(z.Set("new", Record{Type: "A", TTL: maxTTL * time.Second, Data: "10.0.0.9"}), z.Load(strings.NewReader("$TTL 604800\n@ IN SOA a b (1 604800 86400 2419200 604800)\nnew IN A 10.0.0.9\nb.a IN A 10.0.0.2\n"))); err != nil {
+	err := errors.Join(z.Set("new", Record{Type: "A", TTL: maxTTL * time.Second, Data: "10.0.0.9"}),
+		z.Load(strings.NewReader(
+			"$TTL 604800\n@ IN SOA a b (1 604800 86400 2419200 604800)\nnew IN A 10.0.0.9\nb.a IN A 10.0.0.2\n",
+		)))
+	if err != nil {
 		t.Errorf("a week, as in BIND's files: %v", err)
 	}
 	if err := errors.Join(z.Delete("new"), z.Delete("new"), z.Delete("b.a")); err != nil {
@@ -107,12 +130,21 @@ func TestWildcards(t *testing.T) {
 	srv := serveZones(t, z)
 	if err := errors.Join(
 		z.Set("*.wild", Record{Type: "A", Data: "10.0.0.1"}), z.Set("there.wild", Record{Type: "TXT", Data: "x"}),
-		z.Set("*.svc", Record{Type: "A", Data: "10.0.0.9"}), z.Apply([]clusterparts.Service{webService("10.96.0.1")})); err != nil {
+		z.Set("*.svc", Record{Type: "A", Data: "10.0.0.9"}),
+		z.Apply([]clusterparts.Service{webService("10.96.0.1")})); err != nil {
 		t.Fatal(err)
 	}
 	for name, want := range map[string]string{
-		"a.wild": "NOERROR 1", "a.b.WILD": "NOERROR 1", "*.wild": "NOERROR 1", "wild": "NOERROR 0", "there.wild": "NOERROR 0",
-		"below.there.wild": "NXDOMAIN 0", "other": "NXDOMAIN 0", "web.shop.svc": "NOERROR 1", "other.svc": "NOERROR 1", "no.shop.svc": "NXDOMAIN 0",
+		"a.wild":           "NOERROR 1",
+		"a.b.WILD":         "NOERROR 1",
+		"*.wild":           "NOERROR 1",
+		"wild":             "NOERROR 0",
+		"there.wild":       "NOERROR 0",
+		"below.there.wild": "NXDOMAIN 0",
+		"other":            "NXDOMAIN 0",
+		"web.shop.svc":     "NOERROR 1",
+		"other.svc":        "NOERROR 1",
+		"no.shop.svc":      "NXDOMAIN 0",
 	} {
 		m := queryUDP(t, srv, name+".cluster.local.", "A")
 		if got := fmt.Sprint(mdns.RcodeToString[m.Rcode], " ", len(m.Answer)); got != want {

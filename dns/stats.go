@@ -69,6 +69,7 @@ func (s *Server) recordResponse(c *counters, client netip.AddrPort, tcp bool, re
 	if tcp {
 		network = "tcp"
 	}
-	s.queryLog.Info("query", "client", client, "network", network, "name", m.Question[0].Name, "type", mdns.Type(m.Question[0].Qtype),
+	s.queryLog.Info("query", "client", client, "network", network, "name", m.Question[0].Name,
+		"type", mdns.Type(m.Question[0].Qtype),
 		"rcode", mdns.RcodeToString[m.Rcode], "answers", len(m.Answer), "bytes", len(reply))
 }

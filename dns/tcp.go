@@ -63,7 +63,8 @@ func (s *Server) serveTCPQueries(c *tcpConn) {
 			return
 		}
 		c.markIdle()
-		if _, err := c.Write(append(binary.BigEndian.AppendUint16(make([]byte, 0, len(out)+2), uint16(len(out))), out...)); err != nil {
+		_, err := c.Write(append(binary.BigEndian.AppendUint16(make([]byte, 0, len(out)+2), uint16(len(out))), out...))
+		if err != nil {
 			return
 		}
 	}

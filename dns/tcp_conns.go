@@ -86,8 +86,8 @@ func (c *tcpConn) yieldSlot() bool {
 	return crowded
 }
 
-// evictLocked removes c from the set and makes all its reads and writes fail. It does not close c, because that can block
-// (TLS sends a close_notify).
+// evictLocked removes c from the set and makes all its reads and writes fail. It does not close c, because that can
+// block (TLS sends a close_notify).
 func (c *tcpConn) evictLocked() {
 	c.markBusyLocked()
 	delete(c.set.all, c)

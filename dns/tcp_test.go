@@ -28,7 +28,11 @@ func TestTCP(t *testing.T) {
 		if err := z.Apply([]clusterparts.Service{webService("10.0.0.1")}); err != nil {
 			t.Fatal(err)
 		}
-		srv := serveInMemory(t, n, Config{Routes: map[string]Source{"cluster.local": z}, MaxTCP: 2, TCPIdle: 200 * time.Millisecond})
+		srv := serveInMemory(t, n, Config{
+			Routes:  map[string]Source{"cluster.local": z},
+			MaxTCP:  2,
+			TCPIdle: 200 * time.Millisecond,
+		})
 		defer srv.Close()
 		dial := func() *mdns.Conn { return dialInMemory(t, n) }
 		c := dial()
@@ -84,7 +88,11 @@ func TestListenersShareConnections(t *testing.T) {
 	if err := z.Apply([]clusterparts.Service{webService("10.0.0.1")}); err != nil {
 		t.Fatal(err)
 	}
-	srv, err := Open(Config{Listen: []string{"127.0.0.1:0", "127.0.0.1:0"}, Routes: map[string]Source{".": z}, MaxTCP: 1})
+	srv, err := Open(Config{
+		Listen: []string{"127.0.0.1:0", "127.0.0.1:0"},
+		Routes: map[string]Source{".": z},
+		MaxTCP: 1,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -170,8 +178,8 @@ func newTLSConfigs(t *testing.T) (server, client *tls.Config) {
 	return &tls.Config{Certificates: []tls.Certificate{pair}}, &tls.Config{RootCAs: ca.Pool(), ServerName: "dns.test"}
 }
 
-// DNS over TLS (RFC 7858) works through a Network with TLS listeners. Clients that never complete the handshake cannot lock
-// out others.
+// DNS over TLS (RFC 7858) works through a Network with TLS listeners. Clients that never complete the handshake cannot
+// lock out others.
 func TestOverTLS(t *testing.T) {
 	leak.Check(t)
 	serverTLS, clientTLS := newTLSConfigs(t)

@@ -10,9 +10,9 @@ import (
 	mdns "github.com/miekg/dns"
 )
 
-// All yields each name of the zone once, in lower case and with all its records, as a zone transfer needs them (RFC 5936).
-// Apart from the SOA record of an origin, the records are valid input for [Zone.Set]. Topology zone names, the names of
-// [PodsInsecure], and the addresses that a server supplies for ns.dns.<origin> are omitted.
+// All yields each name of the zone once, in lower case and with all its records, as a zone transfer needs them (RFC
+// 5936). Apart from the SOA record of an origin, the records are valid input for [Zone.Set]. Topology zone names, the
+// names of [PodsInsecure], and the addresses that a server supplies for ns.dns.<origin> are omitted.
 // A concurrent change may appear in its old state, its new state, or both.
 func (z *Zone) All() iter.Seq2[string, []Record] {
 	return func(yield func(string, []Record) bool) {
@@ -61,7 +61,8 @@ func (z *Zone) serviceOwnerNames(service string) (names []string) {
 		z.eachReverseAddr(r.dataSection(section), size, func(a netip.Addr) {
 			first := r.id
 			z.owners.eachOwner(a, func(id uint32) { first = min(first, id) })
-			if reverse, err := mdns.ReverseAddr(a.String()); err == nil && first == r.id { // a shared address is listed with its first owner
+			if reverse, err := mdns.ReverseAddr(a.String()); err == nil && first == r.id {
+				// A shared address is listed with its first owner.
 				names = append(names, reverse)
 			}
 		})
@@ -74,7 +75,9 @@ func (z *Zone) serviceOwnerNames(service string) (names []string) {
 func (z *Zone) recordsAt(name string) (all []Record) {
 	rrs := z.staticNodeAt(name).rrs
 	set := rrs != nil
-	for _, t := range []uint16{mdns.TypeCNAME, mdns.TypeSOA, mdns.TypeNS, mdns.TypeA, mdns.TypeAAAA, mdns.TypeSRV, mdns.TypePTR, mdns.TypeTXT} {
+	for _, t := range []uint16{
+		mdns.TypeCNAME, mdns.TypeSOA, mdns.TypeNS, mdns.TypeA, mdns.TypeAAAA, mdns.TypeSRV, mdns.TypePTR, mdns.TypeTXT,
+	} {
 		if set && (t != mdns.TypeSOA && t != mdns.TypeNS || name != z.apexOf(name) || hasRecordType(rrs, t)) {
 			continue
 		}
@@ -87,7 +90,11 @@ func (z *Zone) recordsAt(name string) (all []Record) {
 	}
 	for _, rr := range rrs {
 		h := rr.Header()
-		all = append(all, Record{Type: mdns.TypeToString[h.Rrtype], TTL: max(time.Duration(h.Ttl)*time.Second, ZeroTTL), Data: strings.TrimPrefix(rr.String(), h.String())})
+		all = append(all, Record{
+			Type: mdns.TypeToString[h.Rrtype],
+			TTL:  max(time.Duration(h.Ttl)*time.Second, ZeroTTL),
+			Data: strings.TrimPrefix(rr.String(), h.String()),
+		})
 	}
 	return all
 }

@@ -12,7 +12,9 @@ import (
 )
 
 // listenUDP opens one socket per processor on the same address. On a custom network they share one PacketConn.
-func (s *Server) listenUDP(ctx context.Context, network clusterparts.Network, system net.ListenConfig, address string) ([]udpbatch.Socket, error) {
+func (s *Server) listenUDP(
+	ctx context.Context, network clusterparts.Network, system net.ListenConfig, address string,
+) ([]udpbatch.Socket, error) {
 	n, buf := runtime.GOMAXPROCS(0), s.maxUDP+maxRecordLen
 	if network == nil {
 		return udpbatch.ListenWith(ctx, system, address, n, buf)
@@ -31,7 +33,8 @@ func (s *Server) listenUDP(ctx context.Context, network clusterparts.Network, sy
 // maxReadErrors is the number of consecutive failed reads after which a socket counts as broken.
 const maxReadErrors = 100
 
-// serveUDPQueries reads and answers requests in batches. There is no goroutine per request, so its memory does not grow with load.
+// serveUDPQueries reads and answers requests in batches. There is no goroutine per request, so its memory does not grow
+// with load.
 func (s *Server) serveUDPQueries(socket udpbatch.Socket, c *counters) {
 	w := s.newWorker(c)
 	for faults := 0; ; {
@@ -69,8 +72,8 @@ func (s *Server) serveUDPQueries(socket udpbatch.Socket, c *counters) {
 	}
 }
 
-// parseAndPrefetch parses a batch and then touches the records that its answers will need. Cache misses are a fifth of the
-// cost of an answer, and this lets them overlap.
+// parseAndPrefetch parses a batch and then touches the records that its answers will need. Cache misses are a fifth of
+// the cost of an answer, and this lets them overlap.
 func (w *worker) parseAndPrefetch(messages []udpbatch.Message) {
 	for len(w.queries) < len(messages) {
 		w.queries = append(w.queries, query{})

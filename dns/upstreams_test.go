@@ -48,11 +48,20 @@ func TestSpecialUseNamesStayLocal(t *testing.T) {
 		up, _ := startUpstream(t, n, "up", "localhost.", map[string]string{"*": "192.0.2.66"})
 		_, tor := startUpstream(t, n, "tor", "onion.", map[string]string{"routed": "192.0.2.9"})
 		z := loadedZone(t, "self CNAME localhost.\nhidden CNAME x.onion.\n")
-		serveForwarder(t, n, "server", ForwardConfig{Upstreams: upstreamAt(n, "up")}, map[string]Source{"corp.test": z, "routed.onion": startForwarder(t, n, tor)})
+		serveForwarder(t, n, "server", ForwardConfig{Upstreams: upstreamAt(n, "up")}, map[string]Source{
+			"corp.test":    z,
+			"routed.onion": startForwarder(t, n, tor),
+		})
 		for question, want := range map[string]string{
-			"localhost. A": "NOERROR 127.0.0.1", "a.b.LocalHost. AAAA": "NOERROR ::1", "localhost. MX": "NOERROR", `a\032b.localhost. A`: "NOERROR 127.0.0.1",
-			"x.ONION. A": "NXDOMAIN", "onion. ANY": "NXDOMAIN", "routed.onion. A": "NOERROR 192.0.2.9",
-			"self.corp.test. A": "NOERROR 127.0.0.1 localhost.", "hidden.corp.test. A": "NXDOMAIN x.onion.",
+			"localhost. A":        "NOERROR 127.0.0.1",
+			"a.b.LocalHost. AAAA": "NOERROR ::1",
+			"localhost. MX":       "NOERROR",
+			`a\032b.localhost. A`: "NOERROR 127.0.0.1",
+			"x.ONION. A":          "NXDOMAIN",
+			"onion. ANY":          "NXDOMAIN",
+			"routed.onion. A":     "NOERROR 192.0.2.9",
+			"self.corp.test. A":   "NOERROR 127.0.0.1 localhost.",
+			"hidden.corp.test. A": "NXDOMAIN x.onion.",
 		} {
 			wantAnswer(t, n, "client", question, want)
 		}
@@ -69,9 +78,16 @@ func TestReverseFallthrough(t *testing.T) {
 	for on, want := range map[bool]string{true: "NOERROR printer.corp.test.", false: "NXDOMAIN"} {
 		runInMemory(t, func(t *testing.T, n *memnet.Net) {
 			outside := newZone(t, ZoneConfig{Origin: "in-addr.arpa"})
-			z := newZone(t, ZoneConfig{Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}, ReverseFallthrough: on})
-			serveForwarder(t, n, "peer", ForwardConfig{Upstreams: upstreamAt(n, "nobody")}, map[string]Source{"in-addr.arpa": outside})
-			serveForwarder(t, n, "server", ForwardConfig{Upstreams: upstreamAt(n, "peer")}, map[string]Source{"cluster.local": z, "10.in-addr.arpa": z})
+			z := newZone(t, ZoneConfig{
+				Reverse:            []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")},
+				ReverseFallthrough: on,
+			})
+			serveForwarder(t, n, "peer", ForwardConfig{Upstreams: upstreamAt(n, "nobody")},
+				map[string]Source{"in-addr.arpa": outside})
+			serveForwarder(t, n, "server", ForwardConfig{Upstreams: upstreamAt(n, "peer")}, map[string]Source{
+				"cluster.local":   z,
+				"10.in-addr.arpa": z,
+			})
 			if err := outside.Load(strings.NewReader("* PTR printer.corp.test.")); err != nil {
 				t.Fatal(err)
 			}
@@ -92,8 +108,11 @@ func TestForwardingLoopIsNamed(t *testing.T) {
 		runInMemory(t, func(t *testing.T, n *memnet.Net) {
 			var log logBuffer
 			up := upstreamAt(n, next)
-			f := serveForwarder(t, n, "server", ForwardConfig{Upstreams: up, Logger: log.newLogger()}, map[string]Source{})
-			serveForwarder(t, n, "peer", ForwardConfig{Upstreams: upstreamAt(n, "server")}, map[string]Source{"cluster.local": webZone(t)})
+			f := serveForwarder(t, n, "server", ForwardConfig{Upstreams: up, Logger: log.newLogger()},
+				map[string]Source{})
+			serveForwarder(t, n, "peer", ForwardConfig{Upstreams: upstreamAt(n, "server")}, map[string]Source{
+				"cluster.local": webZone(t),
+			})
 			wantAnswer(t, n, "client", "a.test. A", "SERVFAIL")
 			wantAnswer(t, n, "client", "b.test. A", "SERVFAIL")
 			log.wantOnce(t, "forwarding loop", fmt.Sprint("upstream=", up[0], " name=a.test."))
@@ -132,10 +151,13 @@ func TestResolvConfIsFollowed(t *testing.T) {
 		}
 		rewrite(fmt.Sprint("nameserver nonsense\nnameserver ", home.Addr()))
 		var log logBuffer
-		f := serveForwarder(t, n, "server", ForwardConfig{ResolvConf: file, Logger: log.newLogger()}, map[string]Source{})
+		f := serveForwarder(t, n, "server", ForwardConfig{ResolvConf: file, Logger: log.newLogger()},
+			map[string]Source{})
 		time.Sleep(10 * time.Second)
 		for i, step := range []struct{ text, want string }{
-			{"", "192.0.2.1"}, {fmt.Sprint("nameserver ", office), "192.0.2.2"}, {fmt.Sprint("nameserver ", home), "192.0.2.1"},
+			{"", "192.0.2.1"},
+			{fmt.Sprint("nameserver ", office), "192.0.2.2"},
+			{fmt.Sprint("nameserver ", home), "192.0.2.1"},
 		} {
 			rewrite(step.text)
 			wantAnswer(t, n, "client", fmt.Sprint(i, ".test. A"), "NOERROR "+step.want)
@@ -150,7 +172,11 @@ func TestResolvConfIsFollowed(t *testing.T) {
 func TestForwardOverTLS(t *testing.T) {
 	runInMemory(t, func(t *testing.T, n *memnet.Net) {
 		serverTLS, clientTLS := newTLSConfigs(t)
-		up, err := Open(Config{Network: tlsNetwork{n.Host("up"), serverTLS}, Listen: []string{":53"}, Routes: map[string]Source{".": loadedZone(t, "* A 192.0.2.1")}})
+		up, err := Open(Config{
+			Network: tlsNetwork{n.Host("up"), serverTLS},
+			Listen:  []string{":53"},
+			Routes:  map[string]Source{".": loadedZone(t, "* A 192.0.2.1")},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -167,12 +193,15 @@ func TestForwardOverTLS(t *testing.T) {
 
 		var log logBuffer
 		wrong := serveForwarder(t, n, "peer", ForwardConfig{
-			Upstreams: up.Addrs(), TLS: &tls.Config{RootCAs: clientTLS.RootCAs, ServerName: "other.test"}, Logger: log.newLogger(),
+			Upstreams: up.Addrs(),
+			TLS:       &tls.Config{RootCAs: clientTLS.RootCAs, ServerName: "other.test"},
+			Logger:    log.newLogger(),
 		}, map[string]Source{})
 		wrong.resolveAsync(up, question{name: []byte("\x04corp\x04test\x00"), qtype: typeA}, func([]byte) {})
 		time.Sleep(2 * time.Second)
 		log.wantOnce(t, "not other.test")
-		if st := wrong.Stats(); st.Failed != 1 || !st.Upstreams[up.Addr()].TLSFailed || up.Stats().UDP != 0 || up.Stats().TCP != 100 {
+		st := wrong.Stats()
+		if st.Failed != 1 || !st.Upstreams[up.Addr()].TLSFailed || up.Stats().UDP != 0 || up.Stats().TCP != 100 {
 			t.Errorf("with a wrong certificate: %+v, %+v", st, up.Stats())
 		}
 	})

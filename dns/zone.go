@@ -32,20 +32,20 @@ type ZoneConfig struct {
 	// [Zone.Origins]. Default none.
 	Reverse []netip.Prefix
 
-	// ReverseFallthrough passes reverse names that the synced zone does not have to the [Forwarder] or [Custom] source with
-	// the closest route, for prefixes that are shared with hosts outside the cluster. If there is none, or the client may
-	// not use it, they are NXDOMAIN, as they are by default.
+	// ReverseFallthrough passes reverse names that the synced zone does not have to the [Forwarder] or [Custom] source
+	// with the closest route, for prefixes that are shared with hosts outside the cluster. If there is none, or the
+	// client may not use it, they are NXDOMAIN, as they are by default.
 	ReverseFallthrough bool
 
 	// Namespaces limits the zone to these namespaces. Default all.
 	Namespaces []string
 
-	// Fetch is for a zone that is given only some namespaces. It is called, perhaps several times, when a query or a CNAME
-	// leads to a name at or below that of a service which the zone lacks. The namespace is a DNS label in lower case that
-	// Namespaces and the client's View allow; it need not exist. Fetch returns nil if there is nothing to wait for, or else
-	// a channel that is closed once the zone has the namespace's services. The query is then answered afresh. It gets
-	// SERVFAIL after 2 s in all, or if 1,024 others wait at its server. Fetch must not block. It is called concurrently, with
-	// no lock held. Default none.
+	// Fetch is for a zone that is given only some namespaces. It is called, perhaps several times, when a query or a
+	// CNAME leads to a name at or below that of a service which the zone lacks. The namespace is a DNS label in lower
+	// case that Namespaces and the client's View allow; it need not exist. Fetch returns nil if there is nothing to
+	// wait for, or else a channel that is closed once the zone has the namespace's services. The query is then answered
+	// afresh. It gets SERVFAIL after 2 s in all, or if 1,024 others wait at its server. Fetch must not block. It is
+	// called concurrently, with no lock held. Default none.
 	Fetch func(namespace string) (fetched <-chan struct{})
 
 	// Pods selects whether pods have names such as 10-1-2-3.shop.pod.<origin>. Default [PodsOff].
@@ -58,8 +58,8 @@ type ZoneConfig struct {
 	// EndpointPodNames names an endpoint without a hostname after its pod. By default it is named after its address.
 	EndpointPodNames bool
 
-	// NodeZone is the topology zone of the clients. A headless service with [clusterparts.PreferSameZone] then resolves to
-	// its endpoints in that zone, if it has any. Default none.
+	// NodeZone is the topology zone of the clients. A headless service with [clusterparts.PreferSameZone] then resolves
+	// to its endpoints in that zone, if it has any. Default none.
 	NodeZone string
 
 	// Logger gets a line when a service is rejected, and again only if the reason changes. At level Info it
@@ -77,7 +77,8 @@ type PodNames string
 const (
 	PodsOff      PodNames = ""         // none
 	PodsVerified PodNames = "verified" // only pods that were passed to [Zone.SetPod]
-	PodsInsecure PodNames = "insecure" // any address in an existing namespace; with wildcard certificates this allows impersonation
+	// Any address in an existing namespace; with wildcard certificates this allows impersonation.
+	PodsInsecure PodNames = "insecure"
 )
 
 // Zone holds the names under one origin and the reverse names of its prefixes. It is safe for concurrent use.
@@ -96,12 +97,13 @@ type Zone struct {
 	following   atomic.Bool // Follow runs
 
 	// Queries read these fields without a lock. Writers hold mu.
-	services      *hashTable[serviceRecord] // by name.namespace
-	namespaces    countTable                // reference counts from services, pods and SetNamespace
-	pods          countTable                // by 10-1-2-3.namespace: number of pods with the address, which may be a node's
-	static        *hashTable[staticNode]    // names with static records, and their ancestors
-	staticCount   atomic.Int32              // number of names with static records
-	wildcardCount atomic.Int32              // number of those that begin with "*."
+	services   *hashTable[serviceRecord] // by name.namespace
+	namespaces countTable                // reference counts from services, pods and SetNamespace
+	// By 10-1-2-3.namespace: number of pods with the address, which may be a node's.
+	pods          countTable
+	static        *hashTable[staticNode] // names with static records, and their ancestors
+	staticCount   atomic.Int32           // number of names with static records
+	wildcardCount atomic.Int32           // number of those that begin with "*."
 	serial        atomic.Uint32
 	synced        atomic.Bool // unknown names are NXDOMAIN
 
@@ -141,12 +143,27 @@ const maxOrigin = 80
 func NewZone(cfg ZoneConfig) (*Zone, error) {
 	errs := validation.FieldErrors{Object: "dns.ZoneConfig"}
 	z := &Zone{
-		origin: canonicalName(cfg.Origin), ttl: uint32(cfg.TTL / time.Second), prefixes: cfg.Reverse, podNames: cfg.Pods,
-		services: newHashTable[serviceRecord](), namespaces: newCountTable(), pods: newCountTable(), static: newHashTable[staticNode](),
-		owners: newReverseIndex(), declared: map[string]bool{}, podAddrs: map[string][]netip.Addr{},
-		fallThrough: cfg.ReverseFallthrough, log: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)), fetch: cfg.Fetch,
+		origin:      canonicalName(cfg.Origin),
+		ttl:         uint32(cfg.TTL / time.Second),
+		prefixes:    cfg.Reverse,
+		podNames:    cfg.Pods,
+		services:    newHashTable[serviceRecord](),
+		namespaces:  newCountTable(),
+		pods:        newCountTable(),
+		static:      newHashTable[staticNode](),
+		owners:      newReverseIndex(),
+		declared:    map[string]bool{},
+		podAddrs:    map[string][]netip.Addr{},
+		fallThrough: cfg.ReverseFallthrough,
+		log:         cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)),
+		fetch:       cfg.Fetch,
 	}
-	z.builder = recordBuilder{originLen: len(z.origin), ignoreEmpty: cfg.IgnoreEmpty, podNames: cfg.EndpointPodNames, nodeZone: cfg.NodeZone}
+	z.builder = recordBuilder{
+		originLen:   len(z.origin),
+		ignoreEmpty: cfg.IgnoreEmpty,
+		podNames:    cfg.EndpointPodNames,
+		nodeZone:    cfg.NodeZone,
+	}
 	z.serial.Store(1)
 	z.rejections = validation.NewRejections(z.log, "dns: service rejected")
 	if z.origin == "" || z.origin == "." || len(z.origin) > maxOrigin {
@@ -191,8 +208,8 @@ func NewZone(cfg ZoneConfig) (*Zone, error) {
 	return z, nil
 }
 
-// Origins returns the domains that a server should route to the zone: its origin, and the reverse zones of its prefixes. A
-// prefix needs several of them if its length is not a multiple of 8 (IPv4) or 4 (IPv6).
+// Origins returns the domains that a server should route to the zone: its origin, and the reverse zones of its
+// prefixes. A prefix needs several of them if its length is not a multiple of 8 (IPv4) or 4 (IPv6).
 func (z *Zone) Origins() []string { return append([]string{z.origin}, z.reverse...) }
 
 func (z *Zone) exposesNamespace(namespace string) bool {
@@ -200,8 +217,8 @@ func (z *Zone) exposesNamespace(namespace string) bool {
 }
 
 // SetService adds or replaces a service. Its name resolves to its VIPs or, if it is headless, to its ready endpoints.
-// Setting the same value again changes nothing. A value that cannot be served is rejected with a [*clusterparts.FieldError],
-// and the previous value stays.
+// Setting the same value again changes nothing. A value that cannot be served is rejected with a
+// [*clusterparts.FieldError], and the previous value stays.
 func (z *Zone) SetService(s clusterparts.Service) error {
 	z.builderMu.Lock()
 	defer z.builderMu.Unlock()
@@ -271,7 +288,8 @@ func (z *Zone) removeRecord(name string) {
 	z.serial.Add(1)
 }
 
-// refNamespace changes the reference count of a namespace, which exists while the count is positive. The caller holds mu.
+// refNamespace changes the reference count of a namespace, which exists while the count is positive. The caller holds
+// mu.
 func (z *Zone) refNamespace(namespace string, by int) {
 	n := by
 	if old := z.namespaces.Get([]byte(namespace)); old != nil {
@@ -284,8 +302,8 @@ func (z *Zone) refNamespace(namespace string, by int) {
 	}
 }
 
-// SetNamespace makes a namespace exist even without services: its name exists, and so do its pod names under [PodsInsecure].
-// A namespace with a service exists anyway.
+// SetNamespace makes a namespace exist even without services: its name exists, and so do its pod names under
+// [PodsInsecure]. A namespace with a service exists anyway.
 func (z *Zone) SetNamespace(n clusterparts.Namespace) error {
 	if !isLowerDNSLabel(n.Name) {
 		return &clusterparts.FieldError{Object: "Namespace " + n.Name, Path: "metadata.name", Reason: "not a DNS label"}
@@ -322,7 +340,11 @@ func (z *Zone) SetPod(p clusterparts.Pod) error {
 		return &clusterparts.FieldError{Object: "Pod " + p.Key(), Path: "metadata.namespace", Reason: "not a DNS label"}
 	}
 	if i := slices.Index(p.Addrs, netip.Addr{}); i >= 0 {
-		return &clusterparts.FieldError{Object: "Pod " + p.Key(), Path: fmt.Sprintf("status.podIPs[%d]", i), Reason: "not an IP address"}
+		return &clusterparts.FieldError{
+			Object: "Pod " + p.Key(),
+			Path:   fmt.Sprintf("status.podIPs[%d]", i),
+			Reason: "not an IP address",
+		}
 	}
 	if p.Terminating || p.Finished {
 		p.Addrs = nil
@@ -372,8 +394,8 @@ func (z *Zone) setPodAddrs(key, namespace string, addrs []netip.Addr) {
 	z.serial.Add(1)
 }
 
-// Sync marks the zone as complete up to the store revision rev, which is 0 if there is no store. From then on unknown names
-// are NXDOMAIN.
+// Sync marks the zone as complete up to the store revision rev, which is 0 if there is no store. From then on unknown
+// names are NXDOMAIN.
 func (z *Zone) Sync(rev uint64) error {
 	z.mu.Lock()
 	z.servicesSynced = true
@@ -419,8 +441,8 @@ func (z *Zone) Apply(services []clusterparts.Service) error {
 // ErrFollowing is returned by [Zone.Follow] while another call of it is running.
 var ErrFollowing = errors.New("dns: zone is already following a watch")
 
-// Follow feeds the zone from a watch of services. It returns nil only when ctx ends. The zone is unsynced until the watch is
-// synced, even if static records are loaded. To follow namespaces and pods as well, use [clusterparts.Follow].
+// Follow feeds the zone from a watch of services. It returns nil only when ctx ends. The zone is unsynced until the
+// watch is synced, even if static records are loaded. To follow namespaces and pods as well, use [clusterparts.Follow].
 func (z *Zone) Follow(ctx context.Context, services clusterparts.Watch[clusterparts.Service]) error {
 	if !z.following.CompareAndSwap(false, true) {
 		return ErrFollowing
@@ -444,7 +466,12 @@ func (z *Zone) Stats() ZoneStats {
 	z.mu.RLock()
 	defer z.mu.RUnlock()
 	return ZoneStats{
-		Services: z.services.Len(), Pods: len(z.podAddrs), Static: int(z.staticCount.Load()), Refused: z.rejected.Load(),
-		Synced: z.synced.Load(), Revision: rev, Skipped: z.skipped,
+		Services: z.services.Len(),
+		Pods:     len(z.podAddrs),
+		Static:   int(z.staticCount.Load()),
+		Refused:  z.rejected.Load(),
+		Synced:   z.synced.Load(),
+		Revision: rev,
+		Skipped:  z.skipped,
 	}
 }

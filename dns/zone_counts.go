@@ -1,7 +1,7 @@
 package dns
 
-// countTable is a *hashTable[int] that importers cannot reach, and so do not compile again. An interface would make the keys of
-// queries escape to the heap.
+// countTable is a *hashTable[int] that importers cannot reach, and so do not compile again. An interface would make the
+// keys of queries escape to the heap.
 type countTable struct{ table any }
 
 func newCountTable() countTable { return countTable{newHashTable[int]()} }

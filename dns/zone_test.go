@@ -39,15 +39,38 @@ func TestOptions(t *testing.T) {
 		return clusterparts.Endpoint{Addr: netip.MustParseAddr(addr), Hostname: host, Pod: pod, Zone: zone, Ready: true}
 	}
 	ports := []clusterparts.EndpointPort{{Name: "sql", Port: 5432}}
-	db := clusterparts.Service{Namespace: "shop", Name: "db", Headless: true, Distribution: clusterparts.PreferSameZone, Slices: []*clusterparts.EndpointSlice{{
-		Ports: ports, Endpoints: []clusterparts.Endpoint{endpoint("10.1.0.1", "", "db-x1", "west-a"), endpoint("10.1.0.2", "two", "db-x2", "West-b"), endpoint("10.1.0.3", "", "", "")},
-	}}}
+	db := clusterparts.Service{
+		Namespace:    "shop",
+		Name:         "db",
+		Headless:     true,
+		Distribution: clusterparts.PreferSameZone,
+		Slices: []*clusterparts.EndpointSlice{{
+			Ports: ports,
+			Endpoints: []clusterparts.Endpoint{
+				endpoint("10.1.0.1", "", "db-x1", "west-a"),
+				endpoint("10.1.0.2", "two", "db-x2", "West-b"),
+				endpoint("10.1.0.3", "", "", ""),
+			},
+		}},
+	}
 	served := webService("10.0.0.1")
-	served.Name, served.Slices = "served", []*clusterparts.EndpointSlice{{Endpoints: []clusterparts.Endpoint{endpoint("10.1.0.1", "", "", "")}}}
+	served.Name = "served"
+	served.Slices = []*clusterparts.EndpointSlice{
+		{Endpoints: []clusterparts.Endpoint{endpoint("10.1.0.1", "", "", "")}},
+	}
 	bank := webService("10.0.0.9")
 	bank.Namespace = "bank"
-	pod := clusterparts.Pod{Namespace: "shop", Name: "db-x1", Addrs: []netip.Addr{netip.MustParseAddr("10.1.0.1"), netip.MustParseAddr("fd00::1")}}
-	gone := clusterparts.Pod{Namespace: "shop", Name: "old", Addrs: []netip.Addr{netip.MustParseAddr("10.1.0.7")}, Terminating: true}
+	pod := clusterparts.Pod{
+		Namespace: "shop",
+		Name:      "db-x1",
+		Addrs:     []netip.Addr{netip.MustParseAddr("10.1.0.1"), netip.MustParseAddr("fd00::1")},
+	}
+	gone := clusterparts.Pod{
+		Namespace:   "shop",
+		Name:        "old",
+		Addrs:       []netip.Addr{netip.MustParseAddr("10.1.0.7")},
+		Terminating: true,
+	}
 
 	const all = "NOERROR 10.1.0.1 10.1.0.2 10.1.0.3"
 	for name, c := range map[string]struct {
@@ -55,35 +78,77 @@ func TestOptions(t *testing.T) {
 		want map[string]string // by name and type
 	}{
 		"defaults": {ZoneConfig{}, map[string]string{
-			"web.shop.svc A": "NOERROR 10.0.0.1", "served.shop.svc A": "NOERROR 10.0.0.1", "web.bank.svc A": "NOERROR 10.0.0.9", "db.shop.svc A": all,
-			"10-1-0-1.shop.pod A": "NXDOMAIN", "empty.svc A": "NOERROR", "10-1-0-1.db.shop.svc A": "NOERROR 10.1.0.1", "two.db.shop.svc A": "NOERROR 10.1.0.2",
-			"10-1-0-2.db.shop.svc A": "NXDOMAIN", "db-x1.db.shop.svc A": "NXDOMAIN", "10-1-0-1.served.shop.svc A": "NOERROR 10.1.0.1",
-			"west-a.pin._zone.db.shop.svc A": "NOERROR 10.1.0.1", "west-b.pin._zone.db.shop.svc A": "NOERROR 10.1.0.2", "east.pin._zone.db.shop.svc A": "NOERROR",
-			"west-a.prefer._zone.db.shop.svc A": "NOERROR 10.1.0.1", "east.prefer._zone.db.shop.svc A": all, "east.other._zone.db.shop.svc A": "NXDOMAIN",
-			"west-b.pin._zone.db.shop.svc SRV": "NOERROR 0 100 5432 two.db.shop.svc.cluster.local.", "west-a.pin._zone.db.shop.svc TXT": "NOERROR",
-			"web.shop.svc SRV": "NOERROR 0 100 80 web.shop.svc.cluster.local.", "db.shop.svc SRV": "NOERROR 0 33 5432 10-1-0-1.db.shop.svc.cluster.local. " +
-				"0 33 5432 10-1-0-3.db.shop.svc.cluster.local. 0 33 5432 two.db.shop.svc.cluster.local.", "pod A": "NOERROR", "shop.pod A": "NXDOMAIN",
-			"pin._zone.db.shop.svc A": "NOERROR", "_zone.db.shop.svc A": "NOERROR", "west-a.pin._zone.web.shop.svc A": "NXDOMAIN",
+			"web.shop.svc A":                    "NOERROR 10.0.0.1",
+			"served.shop.svc A":                 "NOERROR 10.0.0.1",
+			"web.bank.svc A":                    "NOERROR 10.0.0.9",
+			"db.shop.svc A":                     all,
+			"10-1-0-1.shop.pod A":               "NXDOMAIN",
+			"empty.svc A":                       "NOERROR",
+			"10-1-0-1.db.shop.svc A":            "NOERROR 10.1.0.1",
+			"two.db.shop.svc A":                 "NOERROR 10.1.0.2",
+			"10-1-0-2.db.shop.svc A":            "NXDOMAIN",
+			"db-x1.db.shop.svc A":               "NXDOMAIN",
+			"10-1-0-1.served.shop.svc A":        "NOERROR 10.1.0.1",
+			"west-a.pin._zone.db.shop.svc A":    "NOERROR 10.1.0.1",
+			"west-b.pin._zone.db.shop.svc A":    "NOERROR 10.1.0.2",
+			"east.pin._zone.db.shop.svc A":      "NOERROR",
+			"west-a.prefer._zone.db.shop.svc A": "NOERROR 10.1.0.1",
+			"east.prefer._zone.db.shop.svc A":   all,
+			"east.other._zone.db.shop.svc A":    "NXDOMAIN",
+			"west-b.pin._zone.db.shop.svc SRV":  "NOERROR 0 100 5432 two.db.shop.svc.cluster.local.",
+			"west-a.pin._zone.db.shop.svc TXT":  "NOERROR",
+			"web.shop.svc SRV":                  "NOERROR 0 100 80 web.shop.svc.cluster.local.",
+			"db.shop.svc SRV": "NOERROR 0 33 5432 10-1-0-1.db.shop.svc.cluster.local. " +
+				"0 33 5432 10-1-0-3.db.shop.svc.cluster.local. 0 33 5432 two.db.shop.svc.cluster.local.",
+			"pod A":                           "NOERROR",
+			"shop.pod A":                      "NXDOMAIN",
+			"pin._zone.db.shop.svc A":         "NOERROR",
+			"_zone.db.shop.svc A":             "NOERROR",
+			"west-a.pin._zone.web.shop.svc A": "NXDOMAIN",
 		}},
 		"verified pods": {ZoneConfig{Pods: PodsVerified}, map[string]string{
-			"10-1-0-1.shop.pod A": "NOERROR 10.1.0.1", "fd00--1.shop.pod AAAA": "NOERROR fd00::1", "10-1-0-1.shop.pod AAAA": "NOERROR", "10-1-0-1.bank.pod A": "NXDOMAIN",
-			"10-1-0-2.shop.pod A": "NXDOMAIN", "10-1-0-7.shop.pod A": "NXDOMAIN", "shop.pod A": "NOERROR", "pod A": "NOERROR", "none.pod A": "NXDOMAIN",
+			"10-1-0-1.shop.pod A":    "NOERROR 10.1.0.1",
+			"fd00--1.shop.pod AAAA":  "NOERROR fd00::1",
+			"10-1-0-1.shop.pod AAAA": "NOERROR",
+			"10-1-0-1.bank.pod A":    "NXDOMAIN",
+			"10-1-0-2.shop.pod A":    "NXDOMAIN",
+			"10-1-0-7.shop.pod A":    "NXDOMAIN",
+			"shop.pod A":             "NOERROR",
+			"pod A":                  "NOERROR",
+			"none.pod A":             "NXDOMAIN",
 		}},
 		"insecure pods": {ZoneConfig{Pods: PodsInsecure}, map[string]string{
-			"192-0-2-1.shop.pod A": "NOERROR 192.0.2.1", "192-0-2-1.empty.pod A": "NOERROR 192.0.2.1", "192-0-2-1.none.pod A": "NXDOMAIN", "web.shop.pod A": "NXDOMAIN",
-			"2001-db8--1.shop.pod AAAA": "NOERROR 2001:db8::1", "1.192-0-2-1.shop.pod A": "NXDOMAIN",
+			"192-0-2-1.shop.pod A":      "NOERROR 192.0.2.1",
+			"192-0-2-1.empty.pod A":     "NOERROR 192.0.2.1",
+			"192-0-2-1.none.pod A":      "NXDOMAIN",
+			"web.shop.pod A":            "NXDOMAIN",
+			"2001-db8--1.shop.pod AAAA": "NOERROR 2001:db8::1",
+			"1.192-0-2-1.shop.pod A":    "NXDOMAIN",
 		}},
 		"namespaces": {ZoneConfig{Namespaces: []string{"shop"}, Pods: PodsInsecure}, map[string]string{
-			"web.shop.svc A": "NOERROR 10.0.0.1", "web.bank.svc A": "NXDOMAIN", "bank.svc A": "NXDOMAIN", "empty.svc A": "NXDOMAIN", "192-0-2-1.bank.pod A": "NXDOMAIN",
+			"web.shop.svc A":       "NOERROR 10.0.0.1",
+			"web.bank.svc A":       "NXDOMAIN",
+			"bank.svc A":           "NXDOMAIN",
+			"empty.svc A":          "NXDOMAIN",
+			"192-0-2-1.bank.pod A": "NXDOMAIN",
 		}},
 		"ignore empty": {ZoneConfig{IgnoreEmpty: true}, map[string]string{
-			"web.shop.svc A": "NXDOMAIN", "served.shop.svc A": "NOERROR 10.0.0.1", "_http._tcp.web.shop.svc SRV": "NXDOMAIN", "db.shop.svc A": all, "out.shop.svc CNAME": "NOERROR www.example.com.",
+			"web.shop.svc A":              "NXDOMAIN",
+			"served.shop.svc A":           "NOERROR 10.0.0.1",
+			"_http._tcp.web.shop.svc SRV": "NXDOMAIN",
+			"db.shop.svc A":               all,
+			"out.shop.svc CNAME":          "NOERROR www.example.com.",
 		}},
 		"pod names": {ZoneConfig{EndpointPodNames: true}, map[string]string{
-			"db-x1.db.shop.svc A": "NOERROR 10.1.0.1", "two.db.shop.svc A": "NOERROR 10.1.0.2", "db-x2.db.shop.svc A": "NXDOMAIN", "10-1-0-3.db.shop.svc A": "NOERROR 10.1.0.3",
+			"db-x1.db.shop.svc A":    "NOERROR 10.1.0.1",
+			"two.db.shop.svc A":      "NOERROR 10.1.0.2",
+			"db-x2.db.shop.svc A":    "NXDOMAIN",
+			"10-1-0-3.db.shop.svc A": "NOERROR 10.1.0.3",
 		}},
 		"node zone": {ZoneConfig{NodeZone: "west-a"}, map[string]string{
-			"db.shop.svc A": "NOERROR 10.1.0.1", "two.db.shop.svc A": "NOERROR 10.1.0.2", "west-b.pin._zone.db.shop.svc A": "NOERROR 10.1.0.2",
+			"db.shop.svc A":                  "NOERROR 10.1.0.1",
+			"two.db.shop.svc A":              "NOERROR 10.1.0.2",
+			"west-b.pin._zone.db.shop.svc A": "NOERROR 10.1.0.2",
 		}},
 		"node zone without endpoints": {ZoneConfig{NodeZone: "east"}, map[string]string{"db.shop.svc A": all}},
 	} {
@@ -111,15 +176,25 @@ func TestOptions(t *testing.T) {
 
 // The prefix of kubeadm's default service CIDR does not end on a label boundary.
 func TestReverseOfAnyLength(t *testing.T) {
-	z := newZone(t, ZoneConfig{Reverse: []netip.Prefix{netip.MustParsePrefix("10.96.0.0/12"), netip.MustParsePrefix("fd00::/18")}})
-	if err := z.Apply([]clusterparts.Service{webService("10.96.0.1", "10.111.255.255", "10.112.0.1", "fd00:3fff::1")}); err != nil {
+	z := newZone(t, ZoneConfig{
+		Reverse: []netip.Prefix{netip.MustParsePrefix("10.96.0.0/12"), netip.MustParsePrefix("fd00::/18")},
+	})
+	err := z.Apply([]clusterparts.Service{webService("10.96.0.1", "10.111.255.255", "10.112.0.1", "fd00:3fff::1")})
+	if err != nil {
 		t.Fatal(err)
 	}
-	if got := z.Origins(); len(got) != 1+16+4 || !slices.Contains(got, "111.10.in-addr.arpa.") || !slices.Contains(got, "3.0.0.d.f.ip6.arpa.") {
+	if got := z.Origins(); len(got) != 1+16+4 || !slices.Contains(got, "111.10.in-addr.arpa.") ||
+		!slices.Contains(got, "3.0.0.d.f.ip6.arpa.") {
 		t.Errorf("%q", got)
 	}
 	srv := serveZones(t, z)
-	for addr, want := range map[string]string{"10.96.0.1": webName, "10.111.255.255": webName, "10.112.0.1": "", "10.97.0.1": "", "fd00:3fff::1": webName} {
+	for addr, want := range map[string]string{
+		"10.96.0.1":      webName,
+		"10.111.255.255": webName,
+		"10.112.0.1":     "",
+		"10.97.0.1":      "",
+		"fd00:3fff::1":   webName,
+	} {
 		name, err := mdns.ReverseAddr(addr)
 		if err != nil {
 			t.Fatal(err)
@@ -136,14 +211,26 @@ func TestLargeServices(t *testing.T) {
 	const n = 2000
 	sl := &clusterparts.EndpointSlice{Ports: []clusterparts.EndpointPort{{Name: "sql", Port: 5432}}}
 	for i := range n {
-		sl.Endpoints = append(sl.Endpoints, clusterparts.Endpoint{Addr: netip.AddrFrom4([4]byte{10, 1, byte(i >> 8), byte(i)}), Hostname: fmt.Sprintf("db-%d", i), Zone: "a", Ready: true})
+		sl.Endpoints = append(sl.Endpoints, clusterparts.Endpoint{
+			Addr:     netip.AddrFrom4([4]byte{10, 1, byte(i >> 8), byte(i)}),
+			Hostname: fmt.Sprintf("db-%d", i),
+			Zone:     "a",
+			Ready:    true,
+		})
 	}
 	z := newZone(t, ZoneConfig{})
-	if err := z.Apply([]clusterparts.Service{{Namespace: "shop", Name: "db", Headless: true, Slices: []*clusterparts.EndpointSlice{sl}}}); err != nil {
+	err := z.Apply([]clusterparts.Service{
+		{Namespace: "shop", Name: "db", Headless: true, Slices: []*clusterparts.EndpointSlice{sl}},
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
 	r := newTestResponder(z)
-	for question, fits := range map[string]int{"db.shop.svc SRV": 10, "a.pin._zone.db.shop.svc SRV": 10, "a.prefer._zone.db.shop.svc A": 50} {
+	for question, fits := range map[string]int{
+		"db.shop.svc SRV":              10,
+		"a.pin._zone.db.shop.svc SRV":  10,
+		"a.prefer._zone.db.shop.svc A": 50,
+	} {
 		name, qtype, _ := strings.Cut(question, " ")
 		q := new(mdns.Msg).SetQuestion(name+".cluster.local.", mdns.StringToType[qtype]).SetEdns0(1232, false)
 		seen := map[string]bool{}
@@ -226,7 +313,8 @@ func (m zoneModel) endpoints(s clusterparts.Service) map[netip.Addr]string {
 				continue
 			}
 			all[e.Addr] = strings.ToLower(e.Hostname)
-			if _, err := netip.ParseAddr(strings.ReplaceAll(e.Hostname, "-", ".")); e.Hostname == "" || err == nil || e.Hostname == "fd00--1" || e.Hostname == "no_label" {
+			_, err := netip.ParseAddr(strings.ReplaceAll(e.Hostname, "-", "."))
+			if e.Hostname == "" || err == nil || e.Hostname == "fd00--1" || e.Hostname == "no_label" {
 				all[e.Addr] = strings.NewReplacer(".", "-", ":", "-").Replace(e.Addr.String())
 				if strings.HasSuffix(all[e.Addr], "-") {
 					all[e.Addr] += "0"
@@ -302,19 +390,30 @@ func TestAll(t *testing.T) {
 	gone := headlessService(0)
 	gone.Name = "gone"
 	if err := errors.Join(
-		z.Apply([]clusterparts.Service{webService("10.0.0.1", "fd00::1"), headlessService(3), gone, {Namespace: "shop", Name: "away", ExternalName: "www.example.com"}}),
+		z.Apply([]clusterparts.Service{
+			webService("10.0.0.1", "fd00::1"),
+			headlessService(3),
+			gone,
+			{Namespace: "shop", Name: "away", ExternalName: "www.example.com"},
+		}),
 		z.SetPod(clusterparts.Pod{Namespace: "shop", Name: "a", Addrs: []netip.Addr{netip.MustParseAddr("10.2.0.1")}}),
-		z.Set("@", Record{Type: "MX", Data: "10 mail"}), z.Set("*", Record{Type: "TXT", TTL: time.Minute, Data: `"a b"`}), z.Set("web.shop.svc", Record{Type: "A", Data: "10.0.0.9"}),
+		z.Set("@", Record{Type: "MX", Data: "10 mail"}), z.Set("*", Record{
+			Type: "TXT",
+			TTL:  time.Minute,
+			Data: `"a b"`,
+		}), z.Set("web.shop.svc", Record{Type: "A", Data: "10.0.0.9"}),
 	); err != nil {
 		t.Fatal(err)
 	}
 	second := copyOf(t, z)
 	for _, question := range []string{
-		"web.shop.svc A", "web.shop.svc AAAA", "_http._tcp.web.shop.svc SRV", "db.shop.svc A", "db-1.db.shop.svc A", "_peer._tcp.db.shop.svc SRV", "gone.shop.svc TXT",
+		"web.shop.svc A", "web.shop.svc AAAA", "_http._tcp.web.shop.svc SRV", "db.shop.svc A", "db-1.db.shop.svc A",
+		"_peer._tcp.db.shop.svc SRV", "gone.shop.svc TXT",
 		"away.shop.svc CNAME", "away.shop.svc A", "10-2-0-1.shop.pod A", "dns-version TXT", "any TXT",
 	} {
 		name, qtype, _ := strings.Cut(question, " ")
-		if a, b := queryZone(t, z, name+".cluster.local.", qtype), queryZone(t, second, name+".cluster.local.", qtype); a != b {
+		a, b := queryZone(t, z, name+".cluster.local.", qtype), queryZone(t, second, name+".cluster.local.", qtype)
+		if a != b {
 			t.Errorf("%s: %s, from another zone %s", question, a, b)
 		}
 	}
@@ -335,7 +434,11 @@ func TestAll(t *testing.T) {
 // Ports with the same number, such as DNS over UDP and TCP, produce one SRV record at the service's name.
 func TestPortsOfOneNumber(t *testing.T) {
 	s := webService("10.0.0.1")
-	s.Ports = []clusterparts.ServicePort{{Name: "dns", Protocol: clusterparts.UDP, Port: 53}, {Name: "dns-tcp", Port: 53}, {Name: "metrics", Port: 9153}}
+	s.Ports = []clusterparts.ServicePort{
+		{Name: "dns", Protocol: clusterparts.UDP, Port: 53},
+		{Name: "dns-tcp", Port: 53},
+		{Name: "metrics", Port: 9153},
+	}
 	z := newZone(t, ZoneConfig{})
 	if err := z.SetService(s); err != nil {
 		t.Fatal(err)
@@ -348,7 +451,10 @@ func TestPortsOfOneNumber(t *testing.T) {
 // After any sequence of changes, the address and PTR records match the current services.
 func TestZoneAgainstModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		z, err := NewZone(ZoneConfig{Origin: "cluster.local", Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")}})
+		z, err := NewZone(ZoneConfig{
+			Origin:  "cluster.local",
+			Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -398,7 +504,9 @@ func TestZoneAgainstModel(t *testing.T) {
 func TestSharedAddressKeepsItsName(t *testing.T) {
 	z := newZone(t, ZoneConfig{Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}})
 	both := webService("10.0.0.1")
-	both.Slices = []*clusterparts.EndpointSlice{{Endpoints: []clusterparts.Endpoint{{Addr: netip.MustParseAddr("10.0.0.1"), Ready: true}}}}
+	both.Slices = []*clusterparts.EndpointSlice{
+		{Endpoints: []clusterparts.Endpoint{{Addr: netip.MustParseAddr("10.0.0.1"), Ready: true}}},
+	}
 	endpoint := both
 	endpoint.VIPs = nil
 	for _, c := range []struct {
@@ -462,12 +570,14 @@ func TestRefusedServiceKeepsTheLast(t *testing.T) {
 	bad.VIPs = append(bad.VIPs, netip.Addr{})
 	for range 3 {
 		var fe *clusterparts.FieldError
-		if err := z.SetService(bad); !errors.As(err, &fe) || fe.Path != "spec.clusterIPs[1]" || fe.Object != "Service shop/web" {
+		err := z.SetService(bad)
+		if !errors.As(err, &fe) || fe.Path != "spec.clusterIPs[1]" || fe.Object != "Service shop/web" {
 			t.Fatalf("%v", err)
 		}
 	}
 	srv := serveZones(t, z)
-	if got := answerData(queryUDP(t, srv, "web.shop.svc.cluster.local.", "A")); !slices.Equal(got, []string{"10.0.0.1"}) {
+	got := answerData(queryUDP(t, srv, "web.shop.svc.cluster.local.", "A"))
+	if !slices.Equal(got, []string{"10.0.0.1"}) {
 		t.Errorf("after a refused value: %v", got)
 	}
 	if err := z.Apply(nil); err != nil || z.rejections.Len() != 0 {

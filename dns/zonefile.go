@@ -13,10 +13,11 @@ import (
 )
 
 // Load replaces all static records with those of a zone file (RFC 1035, section 5). This syncs the zone, unless it also
-// receives services: then it waits for them. $INCLUDE is rejected, and the zone generates its own SOA record. The DNSSEC
-// records of a signed file are served only to queries for their types.
+// receives services: then it waits for them. $INCLUDE is rejected, and the zone generates its own SOA record. The
+// DNSSEC records of a signed file are served only to queries for their types.
 //
-// If the file has errors nothing is changed, and the error joins a [*clusterparts.FieldError] for each, which names its line.
+// If the file has errors nothing is changed, and the error joins a [*clusterparts.FieldError] for each, which names its
+// line.
 func (z *Zone) Load(zonefile io.Reader) error {
 	f, err := z.parseFile(zonefile)
 	if err != nil || len(f.skipped) > 0 {
@@ -26,11 +27,11 @@ func (z *Zone) Load(zonefile io.Reader) error {
 	return nil
 }
 
-// LoadPartial is like [Zone.Load], but leaves out invalid records and serves the rest. Of two records that conflict, the
-// first is served. skipped has a [*clusterparts.FieldError] for each record that was left out.
+// LoadPartial is like [Zone.Load], but leaves out invalid records and serves the rest. Of two records that conflict,
+// the first is served. skipped has a [*clusterparts.FieldError] for each record that was left out.
 //
-// It fails and changes nothing if all records are invalid, or if an error puts the following lines in doubt: a read error, an
-// invalid $ORIGIN or $TTL, or a quote or parenthesis that is never closed.
+// It fails and changes nothing if all records are invalid, or if an error puts the following lines in doubt: a read
+// error, an invalid $ORIGIN or $TTL, or a quote or parenthesis that is never closed.
 func (z *Zone) LoadPartial(zonefile io.Reader) (skipped []error, err error) {
 	f, err := z.parseFile(zonefile)
 	if err != nil || len(f.skipped) > 0 && len(f.records) == 0 {
@@ -40,8 +41,8 @@ func (z *Zone) LoadPartial(zonefile io.Reader) (skipped []error, err error) {
 	return f.skipped, nil
 }
 
-// zoneFile is a zone file as far as it was parsed. The parser of miekg/dns stops at the first fault and tells no record's
-// line, so each entry gets its own, and the state between entries is kept here.
+// zoneFile is a zone file as far as it was parsed. The parser of miekg/dns stops at the first fault and tells no
+// record's line, so each entry gets its own, and the state between entries is kept here.
 type zoneFile struct {
 	zone           *Zone
 	records        map[string][]mdns.RR

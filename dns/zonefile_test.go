@@ -34,11 +34,16 @@ func TestSignedZoneFile(t *testing.T) {
 	const sig = " 20300101000000 20200101000000 1 corp.test. AAAA"
 	var log logBuffer
 	z := newZone(t, ZoneConfig{Origin: "corp.test", Logger: log.newLogger()})
-	if err := z.Load(strings.NewReader("$TTL 300\n@ SOA a b 1 2 3 4 5\nwww A 192.0.2.1\n RRSIG A 8 3 300" + sig + "\n 60 NSEC x A\n 60 RRSIG NSEC 8 3 60" + sig +
+	if err := z.Load(strings.NewReader("$TTL 300\n@ SOA a b 1 2 3 4 5\nwww A 192.0.2.1\n RRSIG A 8 3 300" + sig +
+		"\n 60 NSEC x A\n 60 RRSIG NSEC 8 3 60" + sig +
 		"\nx RRSIG CNAME 8 3 300" + sig + "\n CNAME www\n NSEC @ CNAME\n")); err != nil {
 		t.Fatal(err)
 	}
-	for qtype, want := range map[string]string{"A": "192.0.2.1 www.corp.test.", "NSEC": "corp.test. CNAME", "RRSIG": "CNAME 8 3 300" + sig} {
+	for qtype, want := range map[string]string{
+		"A":     "192.0.2.1 www.corp.test.",
+		"NSEC":  "corp.test. CNAME",
+		"RRSIG": "CNAME 8 3 300" + sig,
+	} {
 		if got := queryZone(t, z, "x.corp.test.", qtype); got != "NOERROR "+want {
 			t.Errorf("%s: %s", qtype, got)
 		}
@@ -68,8 +73,13 @@ func TestLoadPartial(t *testing.T) {
 	z := loadedZone(t, "old A 192.0.2.1")
 	strict := z.Load(strings.NewReader(faultyZoneFile))
 	for file, want := range map[string]string{
-		"a TXT x\n$ORIGIN a..b\nb TXT x": "line 2", "a TXT x\n$TTL soon": "line 2", "a TXT x\nb TXT \"x\nc TXT x": "line 2", "a TXT x\nb TXT (x": "line 2",
-		"not a zone file": "line 1", "\xff\xfea\x00b": "UTF-16", "www\u00a0IN A 192.0.2.1": "invisible",
+		"a TXT x\n$ORIGIN a..b\nb TXT x": "line 2",
+		"a TXT x\n$TTL soon":             "line 2",
+		"a TXT x\nb TXT \"x\nc TXT x":    "line 2",
+		"a TXT x\nb TXT (x":              "line 2",
+		"not a zone file":                "line 1",
+		"\xff\xfea\x00b":                 "UTF-16",
+		"www\u00a0IN A 192.0.2.1":        "invisible",
 	} {
 		if _, err := z.LoadPartial(strings.NewReader(file)); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%q: %v", file, err)
@@ -79,16 +89,22 @@ func TestLoadPartial(t *testing.T) {
 
 	skipped, err := z.LoadPartial(strings.NewReader(faultyZoneFile))
 	lines := []int{3, 5, 6, 7, 8, 9, 10, 16, 17}
-	if err != nil || len(skipped) != len(lines) || z.Stats().Skipped != len(lines) || fmt.Sprint(strict) != errors.Join(skipped...).Error() {
+	if err != nil || len(skipped) != len(lines) || z.Stats().Skipped != len(lines) ||
+		fmt.Sprint(strict) != errors.Join(skipped...).Error() {
 		t.Fatalf("%v, skipped %q; Load: %v", err, skipped, strict)
 	}
 	for i, line := range lines {
-		if field, ok := errors.AsType[*clusterparts.FieldError](skipped[i]); !ok || !strings.HasPrefix(field.Reason, fmt.Sprintf("line %d: ", line)) {
+		field, ok := errors.AsType[*clusterparts.FieldError](skipped[i])
+		if !ok || !strings.HasPrefix(field.Reason, fmt.Sprintf("line %d: ", line)) {
 			t.Errorf("%v, want line %d", skipped[i], line)
 		}
 	}
 	for name, want := range map[string]string{
-		"old": "[]", "a": `[{TXT 1m0s "one;(" "two"}]`, "b": "[{A 1m0s 192.0.2.2}]", "h2.lab": "[{A 7s 192.0.2.2}]", "e.lab": `[{TXT 9s "x"} {A 1h0m0s 192.0.2.6}]`,
+		"old":    "[]",
+		"a":      `[{TXT 1m0s "one;(" "two"}]`,
+		"b":      "[{A 1m0s 192.0.2.2}]",
+		"h2.lab": "[{A 7s 192.0.2.2}]",
+		"e.lab":  `[{TXT 9s "x"} {A 1h0m0s 192.0.2.6}]`,
 	} {
 		wantRecords(t, z, name+".corp.test.", want)
 	}
@@ -96,7 +112,12 @@ func TestLoadPartial(t *testing.T) {
 
 func TestZoneFileAsEditorsSaveIt(t *testing.T) {
 	const file = "www CNAME a ; comment\n@ NS a\n"
-	for _, text := range []string{file, "\ufeff" + file, strings.ReplaceAll(file, "\n", "\r"), strings.ReplaceAll(file, "\n", " \r\n \r\n")} {
+	for _, text := range []string{
+		file,
+		"\ufeff" + file,
+		strings.ReplaceAll(file, "\n", "\r"),
+		strings.ReplaceAll(file, "\n", " \r\n \r\n"),
+	} {
 		z := loadedZone(t, text)
 		wantRecords(t, z, "www.corp.test.", "[{CNAME 5s a.corp.test.}]")
 		wantRecords(t, z, "corp.test.", "[{NS 5s a.corp.test.}]")
@@ -109,8 +130,14 @@ func TestZeroTTL(t *testing.T) {
 		if err := z.Apply([]clusterparts.Service{webService("10.0.0.1")}); err != nil {
 			t.Fatal(err)
 		}
-		serveInMemory(t, n, Config{Routes: map[string]Source{"cluster.local": z, "corp.test": copyOf(t, loadedZone(t, "www 0 A 192.0.2.1"))}})
-		for name, want := range map[string]string{webName: "NOERROR 10.0.0.1", "no.cluster.local.": "NXDOMAIN", "www.corp.test.": "NOERROR 192.0.2.1"} {
+		serveInMemory(t, n, Config{
+			Routes: map[string]Source{"cluster.local": z, "corp.test": copyOf(t, loadedZone(t, "www 0 A 192.0.2.1"))},
+		})
+		for name, want := range map[string]string{
+			webName:             "NOERROR 10.0.0.1",
+			"no.cluster.local.": "NXDOMAIN",
+			"www.corp.test.":    "NOERROR 192.0.2.1",
+		} {
 			if m := wantAnswer(t, n, "client", name+" A", want); slices.Concat(m.Answer, m.Ns)[0].Header().Ttl != 0 {
 				t.Errorf("%v", m)
 			}

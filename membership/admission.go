@@ -35,7 +35,9 @@ func (in *inbox) NotifyAlive(n *memberlist.Node) error {
 		in.onMalformed()
 		return errNotMember
 	}
-	if !in.auth.VerifyAnnouncement(n.Name, n.Addr, n.Port, n.Meta, [6]byte{n.PMin, n.PMax, n.PCur, n.DMin, n.DMax, n.DCur}) {
+	if !in.auth.VerifyAnnouncement(n.Name, n.Addr, n.Port, n.Meta, [6]byte{
+		n.PMin, n.PMax, n.PCur, n.DMin, n.DMax, n.DCur,
+	}) {
 		return errUnchecked // its proof may be on its way
 	}
 	in.mu.Lock()
@@ -82,7 +84,8 @@ func (m *Members) runAdmissionLoop() {
 			name, _, _ := splitWireName(wire) // validated by NotifyAlive
 			err := m.cfg.Admit(name, addr)
 			if err != nil {
-				m.drops.countDrop(packet.NotAdmitted, net.TCPAddrFromAddrPort(addr), slog.String("name", name), slog.Any("error", err))
+				m.drops.countDrop(packet.NotAdmitted, net.TCPAddrFromAddrPort(addr), slog.String("name", name),
+					slog.Any("error", err))
 			}
 			m.inbox().recordAdmission(wire, err == nil)
 		}

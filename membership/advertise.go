@@ -26,8 +26,8 @@ func (m *Members) firstAdvertiseAddr(saved []netip.AddrPort) netip.AddrPort {
 	return netip.AddrPortFrom(addr, cmp.Or(m.cfg.Advertise.Port(), m.Addr().Port()))
 }
 
-// chooseAdvertiseAddr returns the address for a wildcard listener. A member that has lost its routes to the others keeps
-// its address, since no other is better.
+// chooseAdvertiseAddr returns the address for a wildcard listener. A member that has lost its routes to the others
+// keeps its address, since no other is better.
 func (m *Members) chooseAdvertiseAddr(current netip.Addr, seeds, peers []netip.AddrPort) netip.Addr {
 	routes := discovery.Routes{Network: m.transport.network, IPv4Only: m.cfg.wildcard.Is4()}
 	if m.cfg.usesSystemNetwork() && !routes.IPv4Only {
@@ -57,7 +57,8 @@ func (m *Members) followRoutes(seeds []netip.AddrPort) {
 	}
 	next, err := m.startSwimNode(newBoot(time.Now()), to)
 	if err != nil {
-		m.logs.logAttrs(slog.LevelWarn, "could not advertise a new address", slog.String("addr", to.String()), slog.Any("error", err))
+		m.logs.logAttrs(slog.LevelWarn, "could not advertise a new address",
+			slog.String("addr", to.String()), slog.Any("error", err))
 		return
 	}
 	unused := m.replaceSwimNode(next)
@@ -65,7 +66,8 @@ func (m *Members) followRoutes(seeds []netip.AddrPort) {
 	if unused == next {
 		return
 	}
-	m.logs.logAttrs(slog.LevelInfo, "advertising a new address", slog.String("addr", to.String()), slog.String("previous", from.String()))
+	m.logs.logAttrs(slog.LevelInfo, "advertising a new address",
+		slog.String("addr", to.String()), slog.String("previous", from.String()))
 	m.formerAddrs = append(m.formerAddrs[max(0, len(m.formerAddrs)+1-maxFormerAddrs):], from.Addr())
 	m.moveStrandedOffers(to.Addr())
 	up, down, _ := m.addrsByState()
@@ -73,8 +75,8 @@ func (m *Members) followRoutes(seeds []netip.AddrPort) {
 	m.joinAddrs(append(sampleAddrs(up, 3), sampleAddrs(down, 3)...))
 }
 
-// moveStrandedOffers moves the offers at addresses that we advertised and the machine has lost. While it has such an address,
-// a service may listen on that one alone.
+// moveStrandedOffers moves the offers at addresses that we advertised and the machine has lost. While it has such an
+// address, a service may listen on that one alone.
 func (m *Members) moveStrandedOffers(to netip.Addr) {
 	m.formerAddrs = slices.DeleteFunc(m.formerAddrs, func(from netip.Addr) bool {
 		if from == to || from.IsLoopback() {

@@ -69,7 +69,8 @@ func TestAddressChanges(t *testing.T) {
 			boot := x.Self().Boot
 			time.Sleep(20 * time.Second)
 			c.within(0, "later", c.converged)
-			if self, s := x.Self(), x.Stats(); self.Boot != boot || !self.Attributes.Cordoned || s.Conflicts+s.BadIdentity > 0 {
+			self, s := x.Self(), x.Stats()
+			if self.Boot != boot || !self.Attributes.Cordoned || s.Conflicts+s.BadIdentity > 0 {
 				t.Errorf("%+v, %+v", self, s)
 			}
 			for _, n := range c.nodes {
@@ -105,7 +106,12 @@ func TestListenOnHostName(t *testing.T) {
 		if got := c.nodes[1].Self().Addr.String(); got != c.addr(nodeName(1)) {
 			t.Errorf("advertises %s", got)
 		}
-		_, err := membership.Open(membership.Config{Name: "x", Cluster: "test", Listen: "nowhere:1", Network: c.net.Host("x")})
+		_, err := membership.Open(membership.Config{
+			Name:    "x",
+			Cluster: "test",
+			Listen:  "nowhere:1",
+			Network: c.net.Host("x"),
+		})
 		if !errors.As(err, new(*net.DNSError)) {
 			t.Errorf("an unknown name: %v", err)
 		}
@@ -119,7 +125,9 @@ func TestOffersFollowAddress(t *testing.T) {
 			c.form(1, 0, 0, time.Second)
 			x, host := c.openRoaming()
 			want := map[string]netip.AddrPort{
-				"store": netip.AddrPortFrom(host.Addr(), 7000), "debug": parse(t, "127.0.0.1:6060"), "vip": parse(t, "192.0.2.1:80"),
+				"store": netip.AddrPortFrom(host.Addr(), 7000),
+				"debug": parse(t, "127.0.0.1:6060"),
+				"vip":   parse(t, "192.0.2.1:80"),
 			}
 			c.must(x.Set(func(a *membership.Attributes) { a.Offers = want }))
 			host.routeFrom(host.Addr())
@@ -131,7 +139,8 @@ func TestOffersFollowAddress(t *testing.T) {
 					want["store"] = netip.AddrPortFrom(host.Addr6(), 7000)
 				}
 				time.Sleep(8 * time.Second)
-				if seen, _ := c.nodes[0].Member("x"); seen.Addr.Addr() != host.Addr6() || !maps.Equal(seen.Attributes.Offers, want) {
+				seen, _ := c.nodes[0].Member("x")
+				if seen.Addr.Addr() != host.Addr6() || !maps.Equal(seen.Attributes.Offers, want) {
 					t.Errorf("lost %t: %+v", lost, seen)
 				}
 			}

@@ -11,13 +11,14 @@ import (
 	"github.com/clusterparts/clusterparts/membership/internal/discovery"
 )
 
-// Set changes this member's attributes: f edits a copy, which then replaces them. f may be called again if a concurrent Set
-// finished first.
+// Set changes this member's attributes: f edits a copy, which then replaces them. f may be called again if a concurrent
+// Set finished first.
 //
 // Other members see the change within a few gossip intervals, and changes within one interval are coalesced. If only
 // Resources change, each by less than 5 %, the announcement is delayed by up to 10 s.
 //
-// Invalid attributes are rejected with a *clusterparts.FieldError, oversized ones with ErrTooLarge; nothing changes then.
+// Invalid attributes are rejected with a *clusterparts.FieldError, oversized ones with ErrTooLarge; nothing changes
+// then.
 func (m *Members) Set(f func(*Attributes)) error {
 	for {
 		m.mu.Lock()
@@ -106,8 +107,8 @@ func (m *Members) refreshOwnMeta(n *swimNode) {
 	n.inbox.meta.Store(&b)
 }
 
-// WaitConverged waits until this member has joined and every live member has its current Attributes, or newer ones. Errors:
-// ctx's error, and clusterparts.ErrClosed after Close.
+// WaitConverged waits until this member has joined and every live member has its current Attributes, or newer ones.
+// Errors: ctx's error, and clusterparts.ErrClosed after Close.
 func (m *Members) WaitConverged(ctx context.Context) error {
 	if err := m.WaitReady(ctx, 1); err != nil { // before joining, only this member would be asked
 		return err

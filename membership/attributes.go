@@ -24,18 +24,21 @@ type Attributes struct {
 	Resources map[string]int64 `json:"resources,omitempty"`
 	// Taints repel work that does not tolerate them. They use kubectl's syntax: "key=value:NoSchedule".
 	Taints []string `json:"taints,omitempty"`
-	// Conditions are the member's current problems, by name, with a reason: "DiskPressure": "92 % full". A scheduler that
-	// recognizes a condition places no new work on the member, and leaves running work alone.
+	// Conditions are the member's current problems, by name, with a reason: "DiskPressure": "92 % full". A scheduler
+	// that recognizes a condition places no new work on the member, and leaves running work alone.
 	Conditions map[string]string `json:"conditions,omitempty"`
-	// Cordoned asks for no new work; running work stays. The member sets it itself; an operator's cordon belongs in a store.
+	// Cordoned asks for no new work; running work stays. The member sets it itself; an operator's cordon belongs in a
+	// store.
 	Cordoned bool `json:"cordoned,omitempty"`
 	// Draining asks for no new work, and for running work to be moved elsewhere.
 	Draining bool `json:"draining,omitempty"`
 	// Offers are the addresses of the member's services: "store" → 10.0.0.1:7000. Wildcards (0.0.0.0, ::) are invalid.
-	// If the advertised address changes and the machine has lost the old one, the offers at that address move to the new one.
+	// If the advertised address changes and the machine has lost the old one, the offers at that address move to the
+	// new one.
 	Offers map[string]netip.AddrPort `json:"offers,omitempty"`
-	// Addrs are further addresses of the machine. If both Addrs and Config.Network are nil, Open adds the address of the
-	// other IP family from the network interface that has Member.Addr, and keeps it current until Set changes Addrs.
+	// Addrs are further addresses of the machine. If both Addrs and Config.Network are nil, Open adds the address of
+	// the other IP family from the network interface that has Member.Addr, and keeps it current until Set changes
+	// Addrs.
 	Addrs []netip.Addr `json:"addrs,omitempty"`
 }
 
@@ -51,8 +54,8 @@ func (a Attributes) Clone() Attributes {
 	return a
 }
 
-// Validate returns nil, or a *clusterparts.FieldError for each invalid field, joined. Other members' attributes are reported
-// as they publish them, valid or not.
+// Validate returns nil, or a *clusterparts.FieldError for each invalid field, joined. Other members' attributes are
+// reported as they publish them, valid or not.
 func (a Attributes) Validate() error {
 	errs := validation.FieldErrors{Object: "membership.Attributes"}
 	a.collectFaults(&errs, "")
@@ -93,7 +96,8 @@ func (a Attributes) collectFaults(errs *validation.FieldErrors, prefix string) {
 		if !a.Offers[k].IsValid() {
 			errs.Add(prefix+"Offers["+k+"]", "is not a valid address")
 		} else if a.Offers[k].Addr().Unmap().IsUnspecified() {
-			errs.Addf(prefix+"Offers["+k+"]", "%s is a wildcard; offer an address that other machines can dial", a.Offers[k])
+			errs.Addf(prefix+"Offers["+k+"]", "%s is a wildcard; offer an address that other machines can dial",
+				a.Offers[k])
 		}
 	}
 	if slices.ContainsFunc(a.Addrs, func(x netip.Addr) bool { return !x.IsValid() }) {

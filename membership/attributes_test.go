@@ -72,8 +72,8 @@ func TestLargeAttributes(t *testing.T) {
 	})
 }
 
-// A third of the members replace all their attributes (1,000 keys, 64 KiB) every second. No member is suspected or marked as
-// failed, and all converge afterwards. Each simulated second costs about one real second.
+// A third of the members replace all their attributes (1,000 keys, 64 KiB) every second. No member is suspected or
+// marked as failed, and all converge afterwards. Each simulated second costs about one real second.
 func TestChurn(t *testing.T) {
 	simulate(t, 1, lan, func(c *cluster) {
 		c.form(sized(scale.ForRace(9, 4), 30), 3, 0, 3*time.Second)
@@ -260,7 +260,9 @@ func TestMinorChangesWhileSuspected(t *testing.T) {
 		e := packet.Envelope{Label: "test"}
 		wire := func(n *node) string { return membership.WireName(n.name, n.Self().Boot) }
 		for range 10 {
-			if _, err := p.WriteTo(e.SealPacket(packet.EncodeSuspectProbe(wire(a), 100, wire(b), b.Addr())), udpAddr(a.Addr())); err != nil {
+			_, err := p.WriteTo(e.SealPacket(packet.EncodeSuspectProbe(wire(a), 100, wire(b), b.Addr())),
+				udpAddr(a.Addr()))
+			if err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(2 * time.Second)

@@ -50,7 +50,10 @@ func (in *inbox) broadcastPublication(p publication) {
 	if in.queue.NumQueued() > 2*maxQueuedBroadcasts {
 		return // other members relay it too
 	}
-	in.queue.QueueBroadcast(&broadcast{name: "post/" + p.wire + "/" + strconv.FormatUint(p.seq, 36), msg: p.encodeMessage()})
+	in.queue.QueueBroadcast(&broadcast{
+		name: "post/" + p.wire + "/" + strconv.FormatUint(p.seq, 36),
+		msg:  p.encodeMessage(),
+	})
 }
 
 func (in *inbox) broadcastIntent(i intent, done func()) {

@@ -10,13 +10,14 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Close stops the member at once; to the other members it looks like a crash. It closes every socket and waits for every
-// goroutine that the member started.
+// Close stops the member at once; to the other members it looks like a crash. It closes every socket and waits for
+// every goroutine that the member started.
 //
-// memberlist offers no way to wait for its goroutines, so Close polls the process's goroutine profile until they are gone,
-// for at most 2 s. One poll, after a millisecond, is usually enough. In a process with very many goroutines, where a poll is
-// slow, polling takes about a tenth of the wait. On timeout Close logs a warning: some code on those goroutines, such as a
-// Config.Network, has not returned. Close does not wait for memberlist's pending timers, which no longer have any effect.
+// memberlist offers no way to wait for its goroutines, so Close polls the process's goroutine profile until they are
+// gone, for at most 2 s. One poll, after a millisecond, is usually enough. In a process with very many goroutines,
+// where a poll is slow, polling takes about a tenth of the wait. On timeout Close logs a warning: some code on those
+// goroutines, such as a Config.Network, has not returned. Close does not wait for memberlist's pending timers, which no
+// longer have any effect.
 //
 // Close may be called at any time, from any goroutine and any number of times, and always returns nil.
 func (m *Members) Close() error {
@@ -36,8 +37,10 @@ func (m *Members) Close() error {
 	m.memberlistStopped = true
 	m.leaveMu.Unlock()
 	m.node.Load().stopMemberlist()
-	if waited, ok := pollUntilStopped(goroutineWaitLimit, func() bool { return hasLabelledGoroutine(m.goroutineLabel) }); !ok {
-		m.logs.logAttrs(slog.LevelWarn, "memberlist goroutines are still running after Close", slog.Duration("waited", waited))
+	waited, ok := pollUntilStopped(goroutineWaitLimit, func() bool { return hasLabelledGoroutine(m.goroutineLabel) })
+	if !ok {
+		m.logs.logAttrs(slog.LevelWarn, "memberlist goroutines are still running after Close",
+			slog.Duration("waited", waited))
 	}
 	m.feed.Close(m.memberClosedError())
 	m.subscriptions.endSubscriptions(m.memberClosedError())
@@ -50,8 +53,8 @@ func (m *Members) Close() error {
 // goroutineWaitLimit bounds the wait for memberlist's goroutines, which only need to be scheduled in order to exit.
 const goroutineWaitLimit = 2 * time.Second
 
-// pollUntilStopped polls until running returns false, for at most limit plus one poll. The first pause is 1 ms. Each further
-// pause is twice the previous one, or nine times the duration of the last poll if that is longer.
+// pollUntilStopped polls until running returns false, for at most limit plus one poll. The first pause is 1 ms. Each
+// further pause is twice the previous one, or nine times the duration of the last poll if that is longer.
 func pollUntilStopped(limit time.Duration, running func() bool) (waited time.Duration, ended bool) {
 	begun := time.Now()
 	pause := time.Millisecond
@@ -72,8 +75,8 @@ func pollUntilStopped(limit time.Duration, running func() bool) (waited time.Dur
 	}
 }
 
-// hasLabelledGoroutine reports whether a goroutine has the pprof label of the member with this wire name. Only the goroutine
-// profile exposes labels.
+// hasLabelledGoroutine reports whether a goroutine has the pprof label of the member with this wire name. Only the
+// goroutine profile exposes labels.
 func hasLabelledGoroutine(wire string) bool {
 	var b bytes.Buffer
 	return pprof.Lookup("goroutine").WriteTo(&b, 1) == nil && bytes.Contains(b.Bytes(), []byte(wire))

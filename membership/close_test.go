@@ -106,7 +106,8 @@ func TestCloseGivesUp(t *testing.T) {
 		close(l.stop)
 		l.wg.Wait()
 	})
-	if out := b.String(); strings.Count(out, "level=WARN msg=\"memberlist goroutines are still running after Close\"") != 1 {
+	out := b.String()
+	if strings.Count(out, "level=WARN msg=\"memberlist goroutines are still running after Close\"") != 1 {
 		t.Errorf("not said once:\n%s", out)
 	}
 }

@@ -102,7 +102,15 @@ func (c *cluster) open(name, host string, seeds []string, edit ...func(*membersh
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	n := &node{Members: m, name: name, host: host, c: c, opened: time.Now(), replay: map[string]membership.Member{}, ended: make(chan struct{})}
+	n := &node{
+		Members: m,
+		name:    name,
+		host:    host,
+		c:       c,
+		opened:  time.Now(),
+		replay:  map[string]membership.Member{},
+		ended:   make(chan struct{}),
+	}
 	c.nodes = append(c.nodes, n)
 	go n.follow()
 	return n
@@ -233,7 +241,8 @@ func (c *cluster) converged() string {
 		for i, o := range up {
 			x, _ := n.Member(o.name)
 			self := selves[i]
-			if x.State != membership.Alive || x.Boot != self.Boot || x.Addr != self.Addr || x.Revision != self.Revision || x.Stale {
+			if x.State != membership.Alive || x.Boot != self.Boot || x.Addr != self.Addr ||
+				x.Revision != self.Revision || x.Stale {
 				return fmt.Sprintf("%s sees %s as %v, boot %s, revision %d, stale %v; it is boot %s, revision %d",
 					n.name, o.name, x.State, x.Boot, x.Revision, x.Stale, self.Boot, self.Revision)
 			}
@@ -306,7 +315,8 @@ func (c *cluster) dump() string {
 		for _, s := range n.log[max(0, len(n.log)-40):] {
 			v := s.ev.Value
 			fmt.Fprintf(&b, "  %9v op %d %s %v boot %s %v rev %d stale %v degraded %v\n",
-				s.at.Round(time.Millisecond), s.ev.Op, s.ev.Key, v.State, v.Boot, v.Addr, v.Revision, v.Stale, v.Degraded)
+				s.at.Round(time.Millisecond), s.ev.Op, s.ev.Key, v.State, v.Boot, v.Addr, v.Revision, v.Stale,
+				v.Degraded)
 		}
 		n.mu.Unlock()
 	}

@@ -19,29 +19,29 @@ import (
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
 
-// Config identifies a member and says how it finds the others. Only Name and Cluster are required: with nothing else set,
-// the member forms a cluster of one on the loopback interface.
+// Config identifies a member and says how it finds the others. Only Name and Cluster are required: with nothing else
+// set, the member forms a cluster of one on the loopback interface.
 type Config struct {
 	// Name is the member's name: an RFC 1123 subdomain of at most 128 characters, unique among live nodes. Required.
 	Name string
 	// Cluster is the name of the cluster, an RFC 1123 label of at most 63 characters. Every packet and stream
 	// carries it, and one that carries another is dropped and counted. Required.
 	Cluster string
-	// Listen is the host and port for both UDP and TCP. A host name is resolved once, by Open. Port 0 picks a free port, which
-	// [Members.Addr] returns. Default "127.0.0.1:0".
+	// Listen is the host and port for both UDP and TCP. A host name is resolved once, by Open. Port 0 picks a free
+	// port, which [Members.Addr] returns. Default "127.0.0.1:0".
 	Listen string
-	// Advertise is the address at which other members reach this one. Default: the Listen address or, if that is unspecified
-	// (0.0.0.0, ::), the local address that leads to the seeds and members, else that of the default route, else the first
-	// private one; on Linux, a lasting address stands in for a temporary one of IPv6.
+	// Advertise is the address at which other members reach this one. Default: the Listen address or, if that is
+	// unspecified (0.0.0.0, ::), the local address that leads to the seeds and members, else that of the default route,
+	// else the first private one; on Linux, a lasting address stands in for a temporary one of IPv6.
 	// That choice is checked every RejoinInterval, and once seeds that are names have resolved; a new address is
 	// announced as a new Boot. Port 0 means the listening port.
 	Advertise netip.AddrPort
 	// Seeds are members to join: "10.0.0.1:7946", "[fd00::1]:7946", "name:7946" (every A and AAAA record), or
-	// "_gossip._tcp.example.com" (SRV records). They are retried indefinitely, and may include this member. Without Seeds,
-	// SeedsFunc and peers saved in Dir, the member starts a new cluster.
+	// "_gossip._tcp.example.com" (SRV records). They are retried indefinitely, and may include this member. Without
+	// Seeds, SeedsFunc and peers saved in Dir, the member starts a new cluster.
 	Seeds []string
-	// SeedsFunc returns more seeds. It is called before each round of join attempts, never concurrently. Close cancels its
-	// context.
+	// SeedsFunc returns more seeds. It is called before each round of join attempts, never concurrently. Close cancels
+	// its context.
 	SeedsFunc func(context.Context) ([]string, error)
 	// Dir stores the addresses of known members, so that a restarted member finds them without seeds. It is created if
 	// needed, and locked: a second Open of it fails. Default: nothing is stored.
@@ -49,25 +49,26 @@ type Config struct {
 	// Keys encrypt and authenticate all traffic with AES-GCM: 16, 24 or 32 bytes each, at most 8. The first one
 	// encrypts, every one decrypts. [Plaintext] among them stands for unencrypted traffic. Default: no encryption.
 	Keys [][]byte
-	// TLS gives each member an identity, so that a holder of the gossip key cannot impersonate another member. Members sign
-	// their messages, and streams use mutual TLS 1.3. Each certificate must verify against RootCAs, be valid for both server
-	// and client use, and have the member's name as its common name or as a DNS name.
+	// TLS gives each member an identity, so that a holder of the gossip key cannot impersonate another member. Members
+	// sign their messages, and streams use mutual TLS 1.3. Each certificate must verify against RootCAs, be valid for
+	// both server and client use, and have the member's name as its common name or as a DNS name.
 	//
-	// The same value can serve as raftstore's Config.TLS, except that ServerName must be empty here: a certificate that all
-	// members share is no identity. GetConfigForClient is called before each connection and at least once a minute, and
-	// gossip waits for it. This lets you replace certificates and authorities at run time; [LoadTLS] does so from files.
+	// The same value can serve as raftstore's Config.TLS, except that ServerName must be empty here: a certificate that
+	// all members share is no identity. GetConfigForClient is called before each connection and at least once a minute,
+	// and gossip waits for it. This lets you replace certificates and authorities at run time; [LoadTLS] does so from
+	// files.
 	//
-	// Set TLS on all members or on none; traffic between the two kinds is dropped and counted. Default: every holder of a
-	// key is trusted.
+	// Set TLS on all members or on none; traffic between the two kinds is dropped and counted. Default: every holder of
+	// a key is trusted.
 	TLS *tls.Config
 	// Attributes are the member's initial attributes, announced from its first packet on.
 	Attributes Attributes
 	// MaxAttributes bounds the encoded size of Attributes, in bytes, 1 to 1,048,576. Default 65,536.
 	MaxAttributes int
-	// Admit is called once for each boot of another member. If it returns an error, this member neither reports that member
-	// nor gossips about it; after a minute Admit is called again. Calls are made one at a time on a dedicated goroutine. Use
-	// the same rule on all members, or their views will differ. Default: every node with the cluster's name and key is
-	// admitted.
+	// Admit is called once for each boot of another member. If it returns an error, this member neither reports that
+	// member nor gossips about it; after a minute Admit is called again. Calls are made one at a time on a dedicated
+	// goroutine. Use the same rule on all members, or their views will differ. Default: every node with the cluster's
+	// name and key is admitted.
 	Admit func(name string, addr netip.AddrPort) error
 	// Network is where to listen and dial. One that only wraps the operating system's says so with a method
 	// Unwrap() clusterparts.Network, and the machine's addresses are then detected as they are by default. Default: the
@@ -76,11 +77,11 @@ type Config struct {
 	// Preset chooses timings. Default LAN.
 	Preset Preset
 	// ProbeInterval is the time between two probes of other members, 10 ms to 1 min. On a LAN of n members a crash is
-	// suspected after about 2 intervals, and is a failure everywhere 4 × max(1, log10 n) intervals and at most 10 rounds of gossip
-	// later. Default: the preset's (LAN: 500 ms).
+	// suspected after about 2 intervals, and is a failure everywhere 4 × max(1, log10 n) intervals and at most 10
+	// rounds of gossip later. Default: the preset's (LAN: 500 ms).
 	ProbeInterval time.Duration
-	// ProbeTimeout is how long a probe waits for its ack before indirect probes start. It must be less than ProbeInterval.
-	// Default: the preset's (LAN: 200 ms).
+	// ProbeTimeout is how long a probe waits for its ack before indirect probes start. It must be less than
+	// ProbeInterval. Default: the preset's (LAN: 200 ms).
 	ProbeTimeout time.Duration
 	// GossipInterval is the time between two rounds of gossip, 10 ms to 1 min. Default: the preset's (LAN: 100 ms).
 	GossipInterval time.Duration
@@ -170,12 +171,22 @@ func (c Config) resolveSettings() (*settings, error) {
 	}
 
 	probe, timeout, gossip := 500*time.Millisecond, 200*time.Millisecond, 100*time.Millisecond
-	s.timing = presetTimings{pushPull: 2 * time.Minute, dial: 2 * time.Second, stream: 5 * time.Second, suspicionMult: 4}
+	s.timing = presetTimings{
+		pushPull:      2 * time.Minute,
+		dial:          2 * time.Second,
+		stream:        5 * time.Second,
+		suspicionMult: 4,
+	}
 	switch c.Preset {
 	case LAN:
 	case WAN:
 		probe, timeout, gossip = 3*time.Second, 1500*time.Millisecond, 300*time.Millisecond
-		s.timing = presetTimings{pushPull: 4 * time.Minute, dial: 5 * time.Second, stream: 30 * time.Second, suspicionMult: 6}
+		s.timing = presetTimings{
+			pushPull:      4 * time.Minute,
+			dial:          5 * time.Second,
+			stream:        30 * time.Second,
+			suspicionMult: 6,
+		}
 	case Local:
 		probe, timeout, gossip = 200*time.Millisecond, 100*time.Millisecond, 50*time.Millisecond
 		s.timing.pushPull = time.Minute
@@ -251,8 +262,8 @@ func (s *settings) usesSystemNetwork() bool {
 	return s.Network == nil || ok && wrapper.Unwrap() == clusterparts.SystemNetwork{}
 }
 
-// isValidMemberName reports whether name is an RFC 1123 subdomain: labels of a to z, 0 to 9 and inner dashes. This excludes
-// '~', the separator in wire names.
+// isValidMemberName reports whether name is an RFC 1123 subdomain: labels of a to z, 0 to 9 and inner dashes. This
+// excludes '~', the separator in wire names.
 func isValidMemberName(name string) bool {
 	if len(name) == 0 || len(name) > maxName {
 		return false

@@ -52,12 +52,21 @@ func TestConfigFaults(t *testing.T) {
 		{func(c *membership.Config) { c.Seeds = []string{"a:1", "b", ":1", "c:0", "_x._tcp.d", "1.2.3.4:5"} }, []string{"Seeds[1]", "Seeds[2]", "Seeds[3]"}},
 		{func(c *membership.Config) { c.Keys = [][]byte{make([]byte, 16), make([]byte, 15)} }, []string{"Keys[1]"}},
 		{func(c *membership.Config) { c.Keys = make([][]byte, 9) }, append([]string{"Keys"}, "Keys[0]", "Keys[1]", "Keys[2]", "Keys[3]", "Keys[4]", "Keys[5]", "Keys[6]", "Keys[7]", "Keys[8]")},
-		{func(c *membership.Config) {
-			c.Attributes = membership.Attributes{
-				Labels: clusterparts.Labels{"": ""}, Annotations: map[string]string{"": ""}, Resources: map[string]int64{"": 1, "cpu": -1},
-				Taints: []string{""}, Offers: map[string]netip.AddrPort{"": {}},
-			}
-		}, []string{"Attributes.Labels", "Attributes.Annotations", "Attributes.Resources", "Attributes.Resources[cpu]", "Attributes.Taints", "Attributes.Offers", "Attributes.Offers[]"}},
+		{
+			func(c *membership.Config) {
+				c.Attributes = membership.Attributes{
+					Labels:      clusterparts.Labels{"": ""},
+					Annotations: map[string]string{"": ""},
+					Resources:   map[string]int64{"": 1, "cpu": -1},
+					Taints:      []string{""},
+					Offers:      map[string]netip.AddrPort{"": {}},
+				}
+			},
+			[]string{
+				"Attributes.Labels", "Attributes.Annotations", "Attributes.Resources", "Attributes.Resources[cpu]",
+				"Attributes.Taints", "Attributes.Offers", "Attributes.Offers[]",
+			},
+		},
 		{func(c *membership.Config) { c.MaxAttributes = 1<<20 + 1 }, []string{"MaxAttributes"}},
 		{func(c *membership.Config) { c.MaxAttributes = 10; c.Attributes.Taints = []string{"long=enough"} }, []string{"Attributes"}},
 		{func(c *membership.Config) { c.Preset = 9 }, []string{"Preset"}},
@@ -80,7 +89,9 @@ func TestConfigFaults(t *testing.T) {
 		}
 	}
 	if _, err := membership.Open(membership.Config{
-		Name: "n1", Cluster: "test", Attributes: membership.Attributes{Annotations: map[string]string{"a": strings.Repeat("x", 66_000)}},
+		Name:       "n1",
+		Cluster:    "test",
+		Attributes: membership.Attributes{Annotations: map[string]string{"a": strings.Repeat("x", 66_000)}},
 	}); !errors.Is(err, membership.ErrTooLarge) {
 		t.Errorf("too large: %v", err)
 	}
@@ -107,14 +118,23 @@ func TestOpenFaults(t *testing.T) {
 			addr = p.LocalAddr().String()
 		}
 		dir := t.TempDir()
-		if _, err := membership.Open(membership.Config{Name: "n1", Cluster: "test", Listen: addr, Dir: dir}); !errors.Is(err, membership.ErrAddrInUse) {
+		if _, err := membership.Open(membership.Config{
+			Name:    "n1",
+			Cluster: "test",
+			Listen:  addr,
+			Dir:     dir,
+		}); !errors.Is(err, membership.ErrAddrInUse) {
 			t.Errorf("%s port in use: %v", network, err)
 		}
 		m, err := membership.Open(membership.Config{Name: "n1", Cluster: "test", Dir: dir})
 		if err != nil {
 			t.Fatalf("the directory of an Open that failed: %v", err)
 		}
-		if _, err := membership.Open(membership.Config{Name: "n2", Cluster: "test", Dir: dir}); !errors.Is(err, membership.ErrDirInUse) {
+		if _, err := membership.Open(membership.Config{
+			Name:    "n2",
+			Cluster: "test",
+			Dir:     dir,
+		}); !errors.Is(err, membership.ErrDirInUse) {
 			t.Errorf("directory in use: %v", err)
 		}
 		m.Close()
@@ -124,7 +144,8 @@ func TestOpenFaults(t *testing.T) {
 		t.Fatal(err)
 	}
 	var pe *os.PathError
-	if _, err := membership.Open(membership.Config{Name: "n1", Cluster: "test", Dir: filepath.Join(file, "dir")}); !errors.As(err, &pe) {
+	_, err := membership.Open(membership.Config{Name: "n1", Cluster: "test", Dir: filepath.Join(file, "dir")})
+	if !errors.As(err, &pe) {
 		t.Errorf("directory in a file: %v", err)
 	}
 }
@@ -146,7 +167,9 @@ func TestZeroConfig(t *testing.T) {
 	if m.Err() != nil {
 		t.Error(m.Err())
 	}
-	if err := m.Set(func(a *membership.Attributes) { a.Resources = map[string]int64{"cpu": -1} }); len(fieldErrorPaths(err)) != 1 {
+	if err := m.Set(func(a *membership.Attributes) {
+		a.Resources = map[string]int64{"cpu": -1}
+	}); len(fieldErrorPaths(err)) != 1 {
 		t.Errorf("bad attributes: %v", err)
 	}
 	if err := m.Leave(t.Context()); err != nil {
@@ -173,7 +196,9 @@ func TestLogger(t *testing.T) {
 		c.nodes[0].close()
 	})
 	out := b.String()
-	for _, want := range []string{"level=DEBUG msg=gossip", "member=n000", "n002~", "level=WARN msg=\"traffic of another cluster refused\""} {
+	for _, want := range []string{
+		"level=DEBUG msg=gossip", "member=n000", "n002~", "level=WARN msg=\"traffic of another cluster refused\"",
+	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("no %q in\n%s", want, out)
 		}
@@ -199,7 +224,8 @@ func TestACrashIsOneWarning(t *testing.T) {
 		time.Sleep(time.Minute)
 		c.nodes[0].close()
 	})
-	if out := b.String(); strings.Count(out, "\n") != 1 || !strings.Contains(out, `msg="a member has failed" member=n000 name=n002`) {
+	out := b.String()
+	if strings.Count(out, "\n") != 1 || !strings.Contains(out, `msg="a member has failed" member=n000 name=n002`) {
 		t.Errorf("the log has:\n%s", out)
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/clusterparts/clusterparts/membership"
 )
 
-// A restart under the same name is detected immediately, even if the address changed or the clock went back. The previous
-// boot never reappears.
+// A restart under the same name is detected immediately, even if the address changed or the clock went back. The
+// previous boot never reappears.
 func TestRestart(t *testing.T) {
 	forEachSeed(t, 5, func(t *testing.T, seed uint64) {
 		hosts := []string{nodeName(4), "other"}
@@ -73,7 +73,8 @@ func TestNameConflict(t *testing.T) {
 	})
 }
 
-// Two nodes that start together with the same name, as with a copied configuration, do not keep taking it from each other.
+// Two nodes that start together with the same name, as with a copied configuration, do not keep taking it from each
+// other.
 func TestNameConflictAtStart(t *testing.T) {
 	isSampled := scale.RaceSample(t, 2)
 	for i, apart := range []time.Duration{0, 50 * time.Millisecond, 5 * time.Second, 20 * time.Second} {
@@ -91,7 +92,8 @@ func TestNameConflictAtStart(t *testing.T) {
 			}
 			for _, n := range c.nodes {
 				if x, _ := n.Member("twin"); x.Boot != b.Self().Boot || x.State != membership.Alive {
-					t.Errorf("%v apart: %s shows boot %s (%v), the later one is %s", apart, n.name, x.Boot, x.State, b.Self().Boot)
+					t.Errorf("%v apart: %s shows boot %s (%v), the later one is %s",
+						apart, n.name, x.Boot, x.State, b.Self().Boot)
 				}
 				turns, last := 0, ""
 				for _, s := range n.history("twin") {

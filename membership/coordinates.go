@@ -15,11 +15,12 @@ const (
 	errorScale       = 170                   // the relError of a relative error of 1
 	maxReliableError = errorScale * 3 / 4    // coordinates with a larger relError are not used
 	measurementTTL   = 5 * time.Minute       // for this long, a measurement is preferred to an estimate
-	warmupSamples    = 30                    // each of the first acks reapplies all measurements: converges after 10 acks, not 20
+	// Each of the first acks reapplies all measurements: converges after 10 acks, not 20.
+	warmupSamples = 30
 )
 
-// rttOffset is added to all round trips, because Vivaldi's errors are relative. Otherwise 1 ms against 3 ms would look as
-// uncertain as 100 ms against 300 ms, and a member with close neighbours would never get a reliable coordinate.
+// rttOffset is added to all round trips, because Vivaldi's errors are relative. Otherwise 1 ms against 3 ms would look
+// as uncertain as 100 ms against 300 ms, and a member with close neighbours would never get a reliable coordinate.
 const rttOffset = 3 * time.Millisecond
 
 // compactCoordinate is a network coordinate in its wire form. The zero value means unknown.
@@ -38,8 +39,8 @@ func (p compactCoordinate) appendEncoded(b []byte) []byte {
 	return binary.AppendVarint(b, int64(p.height))
 }
 
-// decodeCoordinate is the inverse of appendEncoded. Trailing bytes, which it ignores, and a leading 0, which it rejects, are
-// reserved for later versions.
+// decodeCoordinate is the inverse of appendEncoded. Trailing bytes, which it ignores, and a leading 0, which it
+// rejects, are reserved for later versions.
 func decodeCoordinate(b []byte) (p compactCoordinate, ok bool) {
 	if len(b) == 0 || b[0] == 0 {
 		return compactCoordinate{}, false
@@ -57,9 +58,14 @@ func decodeCoordinate(b []byte) (p compactCoordinate, ok bool) {
 
 func compactCoordinateOf(c *coordinate.Coordinate) compactCoordinate {
 	units := func(s float64) int32 {
-		return int32(math.Round(max(-maxCoordinate.Seconds(), min(s, maxCoordinate.Seconds())) / coordinateUnit.Seconds()))
+		return int32(
+			math.Round(max(-maxCoordinate.Seconds(), min(s, maxCoordinate.Seconds())) / coordinateUnit.Seconds()),
+		)
 	}
-	p := compactCoordinate{height: max(0, units(c.Height-rttOffset.Seconds()/2)), relError: uint8(max(1, min(c.Error*errorScale, math.MaxUint8)))}
+	p := compactCoordinate{
+		height:   max(0, units(c.Height-rttOffset.Seconds()/2)),
+		relError: uint8(max(1, min(c.Error*errorScale, math.MaxUint8))),
+	}
 	for i := range p.vec {
 		p.vec[i] = units(c.Vec[i])
 	}
@@ -81,8 +87,8 @@ func (p compactCoordinate) isReliable() bool {
 	return p.relError > 0 && p.relError <= maxReliableError
 }
 
-// coordinateMap estimates round-trip times from measurements and Vivaldi network coordinates: each member has a position in
-// a space whose distances are round trips, and adjusts it with each ack. It is not safe for concurrent use.
+// coordinateMap estimates round-trip times from measurements and Vivaldi network coordinates: each member has a
+// position in a space whose distances are round trips, and adjusts it with each ack. It is not safe for concurrent use.
 type coordinateMap struct {
 	self    string
 	start   time.Time
@@ -134,7 +140,8 @@ func (m *coordinateMap) observeAck(name string, took time.Duration, end []byte) 
 // updateOwnCoordinate runs one Vivaldi step with the round trip to p.
 func (m *coordinateMap) updateOwnCoordinate(p peerLatency) {
 	if p.ackSecond > 0 && p.coord.relError > 0 {
-		_, _ = m.client.Update("", p.coord.toVivaldi(), p.meanRTT+rttOffset) // fails for an RTT above 10 s, which is noise
+		// Fails for an RTT above 10 s, which is noise.
+		_, _ = m.client.Update("", p.coord.toVivaldi(), p.meanRTT+rttOffset)
 	}
 }
 
@@ -142,7 +149,8 @@ func (m *coordinateMap) ownCoordinate() compactCoordinate { return m.coordinateO
 
 // applyReport stores a coordinate relayed by a third member. The member's own acks take precedence.
 func (m *coordinateMap) applyReport(name string, at compactCoordinate) {
-	if p := m.peers[name]; name != m.self && (p.coord.relError == 0 || p.ackSecond == 0 && at.relError < p.coord.relError) {
+	p := m.peers[name]
+	if name != m.self && (p.coord.relError == 0 || p.ackSecond == 0 && at.relError < p.coord.relError) {
 		p.coord = at
 		m.peers[name] = p
 	}
@@ -169,8 +177,8 @@ func (m *coordinateMap) coordinateOf(name string) compactCoordinate {
 	return m.peers[name].coord
 }
 
-// estimateRTT returns the round trip between two members. It prefers a recent local measurement, then the distance between
-// the coordinates, then an old measurement. ok is false if there is none of these.
+// estimateRTT returns the round trip between two members. It prefers a recent local measurement, then the distance
+// between the coordinates, then an old measurement. ok is false if there is none of these.
 func (m *coordinateMap) estimateRTT(a, b string) (d time.Duration, ok bool) {
 	if b == m.self {
 		a, b = b, a

@@ -15,7 +15,11 @@ func FuzzCoordinate(f *testing.F) {
 	f.Add([]byte{})
 	f.Add([]byte{0, 1, 2, 3, 4})
 	f.Add(newCoordinateMap("a").ownCoordinate().appendEncoded(nil))
-	f.Add(compactCoordinate{vec: [coordinateDims]int32{-1_000_000, 1_000_000, 7}, height: 1_000_000, relError: 1}.appendEncoded(nil))
+	f.Add(compactCoordinate{
+		vec:      [coordinateDims]int32{-1_000_000, 1_000_000, 7},
+		height:   1_000_000,
+		relError: 1,
+	}.appendEncoded(nil))
 	f.Add([]byte{1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m := newCoordinateMap("a")
@@ -57,7 +61,10 @@ func TestDistance(t *testing.T) {
 		}
 
 		at := func(ms int32) compactCoordinate {
-			return compactCoordinate{vec: [coordinateDims]int32{ms * int32(time.Millisecond/coordinateUnit)}, relError: 1}
+			return compactCoordinate{
+				vec:      [coordinateDims]int32{ms * int32(time.Millisecond/coordinateUnit)},
+				relError: 1,
+			}
 		}
 		for range 100 {
 			m.observeAck("b", 20*time.Millisecond, at(0).appendEncoded(nil))
@@ -88,7 +95,8 @@ func TestNewMemberFindsNeighbours(t *testing.T) {
 	apart := func(i, j int) time.Duration { return time.Duration(1+regions[i%3][j%3]) * time.Millisecond }
 	r := rand.New(rand.NewPCG(1, 1))
 	ask := func(x *coordinateMap, i, j int, other *coordinateMap) {
-		x.observeAck(strconv.Itoa(j), apart(i, j)+time.Duration(r.IntN(2000))*time.Microsecond, other.ownCoordinate().appendEncoded(nil))
+		x.observeAck(strconv.Itoa(j), apart(i, j)+time.Duration(r.IntN(2000))*time.Microsecond,
+			other.ownCoordinate().appendEncoded(nil))
 	}
 	old := make([]*coordinateMap, n)
 	for i := range old {

@@ -10,8 +10,8 @@ const (
 	flapResetAfter = 10 * time.Minute // the history is dropped after this long without a change
 )
 
-// flapHistory tracks one member's transitions between up and down. Watchers react to each transition, for example by moving
-// work, so a member that is up for only seconds is better reported as down.
+// flapHistory tracks one member's transitions between up and down. Watchers react to each transition, for example by
+// moving work, so a member that is up for only seconds is better reported as down.
 type flapHistory struct {
 	last  [flapThreshold]time.Time // transitions and delayed returns, latest first
 	level int                      // number of delayed returns
@@ -31,8 +31,8 @@ func (f *flapHistory) pushTimestamp(now time.Time) {
 	f.last[0] = now
 }
 
-// holdReturnUntil returns the time until which the member's return stays hidden; a past time means no delay. Call it again
-// until the delay is over.
+// holdReturnUntil returns the time until which the member's return stays hidden; a past time means no delay. Call it
+// again until the delay is over.
 func (f *flapHistory) holdReturnUntil(now time.Time) time.Time {
 	if f.until.After(now) {
 		return f.until
@@ -54,8 +54,8 @@ func (f *flapHistory) cancelHold() { f.until = time.Time{} }
 // isStable reports whether the history can be dropped.
 func (f *flapHistory) isStable(now time.Time) bool { return now.Sub(f.last[0]) > flapResetAfter }
 
-// dampReturn records a transition between up and down, and reports whether a return must stay hidden for now. The history
-// belongs to the name, so it covers crashes. Announced stops and the restarts after them do not count.
+// dampReturn records a transition between up and down, and reports whether a return must stay hidden for now. The
+// history belongs to the name, so it covers crashes. Announced stops and the restarts after them do not count.
 func (v *view) dampReturn(b *boot, was *Member, is State, now time.Time) bool {
 	name := b.memberName()
 	planned := is == Stopped || is == Left || was.Boot != b.bootID() && (was.State == Stopped || was.State == Left)

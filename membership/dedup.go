@@ -18,8 +18,8 @@ func (w *dedupWindow) locateBit(n uint64) (word *uint64, mask uint64) {
 	return &w.bits[n/64%(dedupWindowSize/64)], 1 << (n % 64)
 }
 
-// markIfNew records a message, and reports whether it is new. Numbers below the window count as duplicates. So do numbers
-// that no sender reaches by counting, which could overflow next.
+// markIfNew records a message, and reports whether it is new. Numbers below the window count as duplicates. So do
+// numbers that no sender reaches by counting, which could overflow next.
 func (s dedupWindows) markIfNew(sender string, n uint64) bool {
 	if n > math.MaxInt64 {
 		return false

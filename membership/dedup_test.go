@@ -42,7 +42,13 @@ func TestDedupWindows(t *testing.T) {
 
 // Huge sequence numbers from an attacker are safe: those above MaxInt64 are rejected, and none is accepted twice.
 func TestDedupHugeSequence(t *testing.T) {
-	for _, n := range []uint64{math.MaxUint64, math.MaxUint64 - 1, math.MaxUint64 - dedupWindowSize, 1 << 63, math.MaxInt64} {
+	for _, n := range []uint64{
+		math.MaxUint64,
+		math.MaxUint64 - 1,
+		math.MaxUint64 - dedupWindowSize,
+		1 << 63,
+		math.MaxInt64,
+	} {
 		s := dedupWindows{}
 		if first := s.markIfNew("a", n); first != (n <= math.MaxInt64) || s.markIfNew("a", n) {
 			t.Errorf("First(%d) is %v, and then not false", n, first)

@@ -45,10 +45,13 @@ func TestDir(t *testing.T) {
 // A peers file that is corrupt, truncated, too long or from another cluster is ignored.
 func TestPeersFileGarbage(t *testing.T) {
 	for name, content := range map[string]string{
-		"empty": "", "garbage": "\x00\xff{", "truncated": `{"version":1,"cluster":"test","addrs":["10.0.0.1:`,
+		"empty":      "",
+		"garbage":    "\x00\xff{",
+		"truncated":  `{"version":1,"cluster":"test","addrs":["10.0.0.1:`,
 		"no version": `{"cluster":"test"}`,
 		"other":      `{"version":1,"cluster":"other","addrs":["10.77.0.9:7946"]}`,
-		"strange":    `{"version":1,"cluster":"test","addrs":["10.77.0.9:0",""]}`, "long": `{"version":1}` + strings.Repeat(" ", 1<<20),
+		"strange":    `{"version":1,"cluster":"test","addrs":["10.77.0.9:0",""]}`,
+		"long":       `{"version":1}` + strings.Repeat(" ", 1<<20),
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()

@@ -32,7 +32,11 @@ func TestNearest(t *testing.T) {
 	simulate(t, 1, lan, func(c *cluster) {
 		for i := range n + 1 {
 			for j := range n + 1 {
-				c.net.SetLink(nodeName(i), nodeName(j), memnet.Link{Latency: roundTripBetween(i, j) / 2, Jitter: 100 * time.Microsecond, Loss: 0.1})
+				c.net.SetLink(nodeName(i), nodeName(j), memnet.Link{
+					Latency: roundTripBetween(i, j) / 2,
+					Jitter:  100 * time.Microsecond,
+					Loss:    0.1,
+				})
 			}
 		}
 		c.form(n, 3, 0, 10*time.Second)

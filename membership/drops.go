@@ -9,8 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
 
-// dropCounter counts refused traffic by reason, and logs each reason at most once a minute. It keeps no state per sender,
-// because senders are not authenticated.
+// dropCounter counts refused traffic by reason, and logs each reason at most once a minute. It keeps no state per
+// sender, because senders are not authenticated.
 type dropCounter struct {
 	logs *asyncLog
 

@@ -53,8 +53,8 @@ func (m *Members) runEventLoop() {
 	}
 }
 
-// applyInbox applies the pending events to the view, and starts the resulting broadcasts, fetches and repairs. If retryAfter
-// is positive, an announcement was postponed and applyInbox must run again after that time.
+// applyInbox applies the pending events to the view, and starts the resulting broadcasts, fetches and repairs. If
+// retryAfter is positive, an announcement was postponed and applyInbox must run again after that time.
 func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 	c := m.inbox().takeBatch()
 	hasSuspects = c.hasSuspects
@@ -99,7 +99,8 @@ func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 	m.publishChanges(names, now)
 	announce := false
 	if c.accused && now.Sub(m.announcedAt) >= 2*m.cfg.GossipInterval {
-		m.needsAnnounce = true // memberlist refutes only once; accusations continue until every member has the refutation
+		// memberlist refutes only once; accusations continue until every member has the refutation.
+		m.needsAnnounce = true
 	}
 	if m.needsAnnounce {
 		retryAfter = m.cfg.GossipInterval - now.Sub(m.announcedAt)
@@ -129,7 +130,8 @@ func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 	}
 	m.deliverPublications(c.publications)
 	if announce {
-		_ = m.node.Load().memberlist.UpdateNode(time.Nanosecond) // the only error is the timeout; we do not wait for the broadcast
+		// The only error is the timeout; we do not wait for the broadcast.
+		_ = m.node.Load().memberlist.UpdateNode(time.Nanosecond)
 	}
 	return retryAfter, hasSuspects
 }
@@ -140,7 +142,8 @@ func (m *Members) publishChanges(names map[string]bool, now time.Time) {
 		was := m.view.members[name]
 		if c, ok := m.view.refreshMember(name, now); ok {
 			if was != nil && was.State.Up() && !c.deleted && c.member.State == Failed {
-				m.logs.logAttrs(slog.LevelWarn, "a member has failed", slog.String("name", name), slog.String("addr", c.member.Addr.String()))
+				m.logs.logAttrs(slog.LevelWarn, "a member has failed",
+					slog.String("name", name), slog.String("addr", c.member.Addr.String()))
 			}
 			if c.deleted {
 				m.feed.Delete(c.name, 0)
@@ -167,7 +170,8 @@ func (m *Members) runHousekeeping() {
 		m.flushOwnAttributes(now)
 	}
 	m.health = health
-	if degraded && m.announcedHealth < 4 || health != m.announcedHealth && min(now.Sub(m.announcedAt), now.Sub(m.started)) >= healthAnnounceInterval {
+	if degraded && m.announcedHealth < 4 ||
+		health != m.announcedHealth && min(now.Sub(m.announcedAt), now.Sub(m.started)) >= healthAnnounceInterval {
 		m.needsAnnounce = true
 	}
 	again := m.view.reapExpired(now)

@@ -79,7 +79,16 @@ func ExampleMembers_Watch() {
 	defer m.Close()
 	peers := clusterparts.Map(m.Watch, func(m membership.Member) (peer, bool) {
 		addr, ok := m.Attributes.Offers["store"]
-		return peer{m.Name, m.Boot, addr, m.State == membership.Left, int(m.State), m.Degraded, m.Agreed, m.Attributes.Labels[clusterparts.LabelZone]}, ok
+		return peer{
+			m.Name,
+			m.Boot,
+			addr,
+			m.State == membership.Left,
+			int(m.State),
+			m.Degraded,
+			m.Agreed,
+			m.Attributes.Labels[clusterparts.LabelZone],
+		}, ok
 	})
 	for ev, err := range peers(context.Background()) {
 		if err != nil {

@@ -7,8 +7,8 @@ import (
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
 
-// MemberlistStates returns memberlist's internal state of each boot: 0 alive, 1 suspect, 2 dead, 3 left. It is for failure
-// messages, and reads without a lock.
+// MemberlistStates returns memberlist's internal state of each boot: 0 alive, 1 suspect, 2 dead, 3 left. It is for
+// failure messages, and reads without a lock.
 func MemberlistStates(m *Members) map[string]int {
 	all := map[string]int{}
 	for it := reflect.ValueOf(m.node.Load().memberlist).Elem().FieldByName("nodeMap").MapRange(); it.Next(); {

@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// startMissingFetches requests attributes that gossip did not deliver, because they are large or a packet was lost. If many
-// small ones are missing, as when a cluster starts, one push/pull replaces their fetches. m.mu must be held.
+// startMissingFetches requests attributes that gossip did not deliver, because they are large or a packet was lost. If
+// many small ones are missing, as when a cluster starts, one push/pull replaces their fetches. m.mu must be held.
 func (m *Members) startMissingFetches(now time.Time) {
 	wanted, short := m.view.bootsToFetch(), 0
 	for _, b := range wanted {
@@ -76,8 +76,8 @@ func (m *Members) fetchAttributes(wire string, wait time.Duration) {
 	}
 }
 
-// chooseFetchSource returns the member to ask and the revision to ask for. It alternates between the owner of the attributes
-// and a random live member. ok is false if they are no longer needed. m.mu must be held.
+// chooseFetchSource returns the member to ask and the revision to ask for. It alternates between the owner of the
+// attributes and a random live member. ok is false if they are no longer needed. m.mu must be held.
 func (m *Members) chooseFetchSource(wire string, try int) (addr netip.AddrPort, want attributeRecord, ok bool) {
 	b := m.view.missingAttrs[wire]
 	if b == nil || b.swim != swimUp {
@@ -94,7 +94,11 @@ func (m *Members) chooseFetchSource(wire string, try int) (addr netip.AddrPort, 
 
 // requestAttributes asks the member at addr for the attributes of want.wire, in revision want.rev or later.
 func (m *Members) requestAttributes(addr netip.AddrPort, want attributeRecord) (attributeRecord, bool) {
-	response, err := m.callMember(m.ctx, "", addr, rpcRequest{methodFetch, want.wire, binary.BigEndian.AppendUint64(nil, want.rev)})
+	response, err := m.callMember(m.ctx, "", addr, rpcRequest{
+		methodFetch,
+		want.wire,
+		binary.BigEndian.AppendUint64(nil, want.rev),
+	})
 	if err != nil {
 		return attributeRecord{}, false
 	}

@@ -37,7 +37,8 @@ func TestGoroutineWaitIsBoundedAndCheap(t *testing.T) {
 				})
 				took := time.Since(begun)
 				if ended != c.ended || took > c.mostTime || looks > c.mostLook || waited != took {
-					t.Errorf("ended %v after %v (it says %v) and %d looks; want %v, at most %v and %d", ended, took, waited, looks, c.ended, c.mostTime, c.mostLook)
+					t.Errorf("ended %v after %v (it says %v) and %d looks; want %v, at most %v and %d",
+						ended, took, waited, looks, c.ended, c.mostTime, c.mostLook)
 				}
 				if !ended && took < limit {
 					t.Errorf("gave up after %v of %v", took, limit)

@@ -14,7 +14,8 @@ import (
 )
 
 // LoadTLS builds a [Config.TLS] from three PEM files: a certificate with its intermediates, its key, and the trusted
-// authorities. Files that change are reloaded. It is the same as raftstore.LoadTLS, which has the details. log may be nil.
+// authorities. Files that change are reloaded. It is the same as raftstore.LoadTLS, which has the details. log may be
+// nil.
 func LoadTLS(cert, key, ca string, log *slog.Logger) (*tls.Config, error) {
 	c, err := certs.Load(cert, key, ca, log)
 	if err != nil {
@@ -23,8 +24,8 @@ func LoadTLS(cert, key, ca string, log *slog.Logger) (*tls.Config, error) {
 	return c, nil
 }
 
-// refutationGrace is how long a member must be down before we accept another member's Forget for it. A live member that was
-// falsely declared dead refutes that much sooner.
+// refutationGrace is how long a member must be down before we accept another member's Forget for it. A live member that
+// was falsely declared dead refutes that much sooner.
 const refutationGrace = 2 * time.Second
 
 // identityHooks connects the authenticator of a node to this member.
@@ -35,7 +36,8 @@ func (m *Members) identityHooks(n *swimNode) identity.Hooks {
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			b := m.view.boots[wire]
-			return b != nil, b != nil && (b.swim == swimUp || b.swim == swimDown && time.Since(b.since) < refutationGrace)
+			return b != nil, b != nil &&
+				(b.swim == swimUp || b.swim == swimDown && time.Since(b.since) < refutationGrace)
 		},
 		Broadcast: func(name string, b []byte) { n.inbox.queue.QueueBroadcast(&broadcast{name: name, msg: b}) },
 		Redeliver: func(announcement []byte) {
@@ -46,10 +48,11 @@ func (m *Members) identityHooks(n *swimNode) identity.Hooks {
 		RequestProofs: func(members map[string]netip.AddrPort, f func(string, []byte)) {
 			ctx, cancel := context.WithTimeout(m.ctx, m.cfg.timing.dial)
 			defer cancel()
-			m.callMembers(ctx, members, rpcRequest{method: methodGetProof, wire: m.ownWireName()}, func(name string, answer []byte, _ error) bool {
-				f(name, answer)
-				return true
-			})
+			m.callMembers(ctx, members, rpcRequest{method: methodGetProof, wire: m.ownWireName()},
+				func(name string, answer []byte, _ error) bool {
+					f(name, answer)
+					return true
+				})
 		},
 	}
 }

@@ -92,7 +92,11 @@ func TestIdentity(t *testing.T) {
 			}
 			c.open("late", "late", c.seeds(3))
 			c.within(600*time.Millisecond, "late", c.converged)
-			for name, s := range map[string]membership.State{"new": membership.Left, leaving[0].name: membership.Left, leaving[1].name: membership.Stopped} {
+			for name, s := range map[string]membership.State{
+				"new":           membership.Left,
+				leaving[0].name: membership.Left,
+				leaving[1].name: membership.Stopped,
+			} {
 				c.within(time.Second, "the departed", c.allSee(name, s))
 			}
 			for _, n := range c.up() {
@@ -105,8 +109,8 @@ func TestIdentity(t *testing.T) {
 	})
 }
 
-// A node with the gossip key and its own certificate cannot impersonate another member: it cannot announce it, change its
-// attributes, publish in its name or make it leave.
+// A node with the gossip key and its own certificate cannot impersonate another member: it cannot announce it, change
+// its attributes, publish in its name or make it leave.
 func TestImpostor(t *testing.T) {
 	simulate(t, 1, lan, func(c *cluster) {
 		ca := c.enableTLS()
@@ -149,7 +153,9 @@ func TestImpostor(t *testing.T) {
 		}
 		say := func(b []byte) { send(append([]byte{8}, b...)) } // memberlist's user message type
 		roll := func(wire string) *identity.Authenticator {
-			r, err := identity.NewAuthenticator(ca.tls("evil", time.Hour), "test", wire, identity.Hooks{CountDrop: func(packet.DropReason, error) {}})
+			r, err := identity.NewAuthenticator(ca.tls("evil", time.Hour), "test", wire, identity.Hooks{
+				CountDrop: func(packet.DropReason, error) {},
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -174,10 +180,15 @@ func TestImpostor(t *testing.T) {
 			}
 		}
 
-		boot, own := membership.WireName(victim.name, victim.Self().Boot), membership.WireName("evil", strings.Repeat("1", 16))
+		boot := membership.WireName(victim.name, victim.Self().Boot)
+		own := membership.WireName("evil", strings.Repeat("1", 16))
 		me := roll(own)
 		raw := []byte(`{"cordoned":true}`)
-		for _, wire := range []string{boot, membership.WireName(victim.name, strings.Repeat("v", 16)), membership.WireName("ghost", strings.Repeat("v", 16))} {
+		for _, wire := range []string{
+			boot,
+			membership.WireName(victim.name, strings.Repeat("v", 16)),
+			membership.WireName("ghost", strings.Repeat("v", 16)),
+		} {
 			before := refusals()
 			liar := roll(wire)
 			for _, addr := range []string{c.addr("evil"), victim.Addr().String()} {
@@ -200,7 +211,10 @@ func TestImpostor(t *testing.T) {
 		say(membership.ForgeRecord(boot, 1000, raw))
 		check("changed")
 
-		for _, sig := range [][]byte{nil, me.SignMessage(membership.ForgePublication(boot, 1, []byte("lies")))[:identity.SignatureLen]} {
+		for _, sig := range [][]byte{
+			nil,
+			me.SignMessage(membership.ForgePublication(boot, 1, []byte("lies")))[:identity.SignatureLen],
+		} {
 			say(membership.ForgePublication(boot, 1, append([]byte("lies"), sig...)))
 		}
 		for name, seal := range map[string]func([]byte) []byte{
@@ -223,7 +237,8 @@ func TestImpostor(t *testing.T) {
 		}
 		for i := range 4 { // packets sent together may be reordered
 			for _, n := range c.nodes {
-				for _, m := range append(membership.ForgeIntents(boot, uint64(9+i), me.SignMessage), append([]byte{packet.DeadMsg}, dead...)) {
+				for _, m := range append(membership.ForgeIntents(boot, uint64(9+i), me.SignMessage),
+					append([]byte{packet.DeadMsg}, dead...)) {
 					if m[0] != packet.DeadMsg {
 						m = append([]byte{8}, m...)
 					}
@@ -236,7 +251,8 @@ func TestImpostor(t *testing.T) {
 		}
 		c.within(2*time.Second, "refuted", func() string {
 			for _, n := range c.nodes {
-				if n.saw(victim.name, membership.Stopped) || n.saw(victim.name, membership.Left) || !n.saw(victim.name, membership.Failed) && n != victim {
+				if n.saw(victim.name, membership.Stopped) || n.saw(victim.name, membership.Left) ||
+					!n.saw(victim.name, membership.Failed) && n != victim {
 					t.Fatalf("%s saw%s", n.name, n.around(victim.name, membership.Left))
 				}
 			}
@@ -245,7 +261,9 @@ func TestImpostor(t *testing.T) {
 
 		// A request under another member's name is rejected and counted.
 		before := c.nodes[0].Stats().BadIdentity
-		c.nodes[0].Answer("news", func(_ context.Context, from string, _ []byte) ([]byte, error) { return []byte(from), nil })
+		c.nodes[0].Answer("news", func(_ context.Context, from string, _ []byte) ([]byte, error) {
+			return []byte(from), nil
+		})
 		for wire, want := range map[string]string{own: "evil", boot: ""} {
 			s, err := host.DialContext(ctx, "tcp", c.nodes[0].Addr().String())
 			if err != nil {
@@ -273,7 +291,12 @@ func TestImpostor(t *testing.T) {
 		victim.crash()
 		c.net.Host(victim.host).Restart()
 		thief, err := membership.Open(membership.Config{
-			Name: "evil", Cluster: "test", Keys: key, TLS: ca.tls("evil", time.Hour), Listen: c.addr(victim.host), Network: c.net.Host(victim.host),
+			Name:    "evil",
+			Cluster: "test",
+			Keys:    key,
+			TLS:     ca.tls("evil", time.Hour),
+			Listen:  c.addr(victim.host),
+			Network: c.net.Host(victim.host),
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -324,7 +347,9 @@ func TestBadCertificates(t *testing.T) {
 		c.within(0, "the others", c.converged)
 	})
 	for field, cfg := range map[string]*tls.Config{
-		"has a certificate of": newAuthority(t).tls("other", time.Hour), "has no certificate": {}, "ServerName": func() *tls.Config {
+		"has a certificate of": newAuthority(t).tls("other", time.Hour),
+		"has no certificate":   {},
+		"ServerName": func() *tls.Config {
 			c := newAuthority(t).tls("n", time.Hour)
 			c.ServerName = "all"
 			return c
@@ -375,7 +400,9 @@ func TestALateCertificateCountsAtOnce(t *testing.T) {
 		var current atomic.Pointer[tls.Config]
 		current.Store(newAuthority(t).tls("late", time.Hour))
 		c.edit = func(cfg *membership.Config) {
-			cfg.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return current.Load(), nil }}
+			cfg.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+				return current.Load(), nil
+			}}
 		}
 		c.open("late", "late", c.seeds(1))
 		current.Store(ca.tls("late", time.Hour))

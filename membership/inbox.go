@@ -18,9 +18,9 @@ const (
 	maxQueuedBroadcasts    = 1024 // above this Publish fails, because gossip is slow and memory is finite
 )
 
-// inbox buffers the events from memberlist's callbacks. The callbacks run on memberlist's goroutines, mostly under its lock,
-// so each only stores the latest value (at most one entry per boot) and wakes the event loop. After stopAccepting they store
-// nothing.
+// inbox buffers the events from memberlist's callbacks. The callbacks run on memberlist's goroutines, mostly under its
+// lock, so each only stores the latest value (at most one entry per boot) and wakes the event loop. After stopAccepting
+// they store nothing.
 type inbox struct {
 	self          string
 	wake          chan struct{} // capacity 1
@@ -75,8 +75,8 @@ func newInbox(self string, quiet time.Duration, wake chan struct{}) *inbox {
 		accusations: map[string]*accusation{}, verdicts: map[string]verdict{},
 	}
 	in.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: retransmitMult, NumNodes: in.countUpMembers}
-	// memberlist's queue restarts its message ids whenever it is empty, even while messages are out to be put back, and it
-	// treats two messages of equal length and id as one. This anchor is never sent, so the queue is never empty.
+	// memberlist's queue restarts its message ids whenever it is empty, even while messages are out to be put back, and
+	// it treats two messages of equal length and id as one. This anchor is never sent, so the queue is never empty.
 	in.queue.QueueBroadcast(&broadcast{name: "anchor", msg: unsendableMessage[:]})
 	return in
 }
@@ -105,7 +105,9 @@ func (in *inbox) takeBatch() inboxBatch {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	met := in.joined && in.auth.RedeliveriesDone(time.Now())
-	c := inboxBatch{in.updates, in.records, in.intents, in.publications, met, in.accused, in.repairAddr, in.suspects > 0}
+	c := inboxBatch{
+		in.updates, in.records, in.intents, in.publications, met, in.accused, in.repairAddr, in.suspects > 0,
+	}
 	in.publications = nil
 	in.updates, in.records, in.intents = map[string]nodeUpdate{}, map[string]attributeRecord{}, map[string]intent{}
 	in.joined, in.accused, in.repairAddr = in.joined && !met, false, ""
@@ -191,8 +193,8 @@ func (in *inbox) storeMessage(m any) {
 	}
 }
 
-// LocalState returns our push/pull payload. Coordinates are included only in a join: they are bulky, and established members
-// have their own measurements.
+// LocalState returns our push/pull payload. Coordinates are included only in a join: they are bulky, and established
+// members have their own measurements.
 func (in *inbox) LocalState(join bool) []byte {
 	b := in.pushPullState(join)
 	in.mu.Lock()

@@ -39,8 +39,8 @@ func (m *Members) runJoinLoop(saved []netip.AddrPort) {
 	}
 }
 
-// reapedAddrs remembers members that stayed down until they were reaped. They may be behind a partition, and then no other
-// member knows their addresses.
+// reapedAddrs remembers members that stayed down until they were reaped. They may be behind a partition, and then no
+// other member knows their addresses.
 type reapedAddrs struct{ down, reaped []netip.AddrPort }
 
 // maxReapedAddrs is how many of the most recently reaped addresses are retried.
@@ -53,7 +53,9 @@ func (l *reapedAddrs) trackReaped(up, down, left []netip.AddrPort) []netip.AddrP
 			l.reaped = append(l.reaped, a)
 		}
 	}
-	l.reaped = slices.DeleteFunc(l.reaped, func(a netip.AddrPort) bool { return slices.Contains(up, a) || slices.Contains(left, a) })
+	l.reaped = slices.DeleteFunc(l.reaped, func(a netip.AddrPort) bool {
+		return slices.Contains(up, a) || slices.Contains(left, a)
+	})
 	l.reaped, l.down = l.reaped[max(0, len(l.reaped)-maxReapedAddrs):], down
 	return l.reaped
 }
@@ -71,7 +73,8 @@ func (m *Members) sleepUnlessClosed(d time.Duration) bool {
 }
 
 // runJoinRound makes one round of join attempts. Before the first successful join it tries the seeds and saved peers,
-// then a member that it knows from gossip. Afterwards it tries one member that is down or reaped, and one seed that is not a member.
+// then a member that it knows from gossip. Afterwards it tries one member that is down or reaped, and one seed that is
+// not a member.
 func (m *Members) runJoinRound(saved, reaped []netip.AddrPort) {
 	faults := m.count.joinFaults.Load()
 	seeds := m.resolveSeeds()
@@ -83,7 +86,9 @@ func (m *Members) runJoinRound(saved, reaped []netip.AddrPort) {
 	m.followRoutes(seeds)
 	up, down, _ := m.addrsByState()
 	down = append(down, reaped...)
-	seeds = slices.DeleteFunc(seeds, func(a netip.AddrPort) bool { return m.isOwnAddr(a) || joined && slices.Contains(up, a) })
+	seeds = slices.DeleteFunc(seeds, func(a netip.AddrPort) bool {
+		return m.isOwnAddr(a) || joined && slices.Contains(up, a)
+	})
 	sorting.Func(seeds, netip.AddrPort.Compare)
 	seeds = sampleAddrs(slices.Compact(seeds), 32)
 	if !joined {
@@ -146,10 +151,10 @@ func (m *Members) joinAddrs(addrs []netip.AddrPort) {
 	wg.Wait()
 }
 
-// JoinError returns the reason why this member has not met another one. It wraps ErrOtherCluster, ErrKey, ErrEncryption or
-// ErrNoIdentity if a seed refused it, is ErrAlone if the seeds lead only to itself, and is otherwise the latest error of a
-// look-up or connection. It is nil after a join, before the first attempt has ended, and if there is nothing to join.
-// Attempts go on whatever it says.
+// JoinError returns the reason why this member has not met another one. It wraps ErrOtherCluster, ErrKey, ErrEncryption
+// or ErrNoIdentity if a seed refused it, is ErrAlone if the seeds lead only to itself, and is otherwise the latest
+// error of a look-up or connection. It is nil after a join, before the first attempt has ended, and if there is nothing
+// to join. Attempts go on whatever it says.
 func (m *Members) JoinError() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -159,8 +164,8 @@ func (m *Members) JoinError() error {
 	return m.joinErr
 }
 
-// recordNoOtherSeed ends a round in which every seed was this member itself. If seeds were looked up, their source may not
-// list the others yet, so Synced waits for one RejoinInterval.
+// recordNoOtherSeed ends a round in which every seed was this member itself. If seeds were looked up, their source may
+// not list the others yet, so Synced waits for one RejoinInterval.
 func (m *Members) recordNoOtherSeed(lookedUp bool) {
 	if len(m.cfg.Seeds) > 0 || m.cfg.SeedsFunc != nil {
 		m.mu.Lock()
@@ -182,7 +187,8 @@ func (m *Members) recordJoinFailure(err error) {
 	m.mu.Lock()
 	if errors.As(err, new(packet.Refusal)) {
 		m.joinErr, m.refusedAt = err, now
-	} else if now.Sub(m.refusedAt) > 2*m.cfg.RejoinInterval+m.cfg.timing.stream { // a refusal says more than a dead seed
+	} else if now.Sub(m.refusedAt) > 2*m.cfg.RejoinInterval+m.cfg.timing.stream {
+		// A refusal says more than a dead seed.
 		m.joinErr = err
 	}
 	shouldLog := now.Sub(m.joinLoggedAt) >= time.Minute
@@ -233,7 +239,8 @@ func (m *Members) savePeers(written []netip.AddrPort) []netip.AddrPort {
 	return all
 }
 
-// peerAddrs returns, sorted, the addresses of up to MaxPeers other members that have not left. It prefers those that are up.
+// peerAddrs returns, sorted, the addresses of up to MaxPeers other members that have not left. It prefers those that
+// are up.
 func (m *Members) peerAddrs() []netip.AddrPort {
 	up, down, _ := m.addrsByState()
 	sorting.Func(up, netip.AddrPort.Compare) // the same members give the same choice

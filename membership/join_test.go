@@ -17,11 +17,12 @@ import (
 	"github.com/clusterparts/clusterparts/membership"
 )
 
-// A cold start converges without a long tail, in any start order. Every tenth seed also spreads the starts over 30 s, and in
-// the nightly run adds a cluster of 100.
+// A cold start converges without a long tail, in any start order. Every tenth seed also spreads the starts over 30 s,
+// and in the nightly run adds a cluster of 100.
 func TestColdStart(t *testing.T) {
 	forEachSeed(t, 10, func(t *testing.T, seed uint64) {
-		sizes, windows := sized(scale.ForRace([]int{3, 5, 10}, []int{4}), []int{3, 5, 10, 30}), []time.Duration{0, 5 * time.Second}
+		sizes := sized(scale.ForRace([]int{3, 5, 10}, []int{4}), []int{3, 5, 10, 30})
+		windows := []time.Duration{0, 5 * time.Second}
 		if seed%10 == 1 {
 			windows = append(windows, 30*time.Second)
 			if scale.Factor() >= nightlyScale {
@@ -120,7 +121,9 @@ func TestOtherClustersAndKeys(t *testing.T) {
 		other := c.open("other", "other", c.seeds(3), func(cfg *membership.Config) { cfg.Cluster = "elsewhere" })
 		wrong := c.open("wrong", "wrong", c.seeds(3), func(cfg *membership.Config) { cfg.Keys = key('b') })
 		plain := c.open("plain", "plain", c.seeds(3), func(cfg *membership.Config) { cfg.Keys = [][]byte{} })
-		both := c.open("both", "both", c.seeds(3), func(cfg *membership.Config) { cfg.Keys = append(key('a'), key('b')...) })
+		both := c.open("both", "both", c.seeds(3), func(cfg *membership.Config) {
+			cfg.Keys = append(key('a'), key('b')...)
+		})
 		time.Sleep(30 * time.Second)
 		for _, n := range c.nodes[:3] {
 			if got := len(n.All()); got != 4 {
@@ -200,7 +203,8 @@ func TestJoinErrorNamesRefusal(t *testing.T) {
 			c.net.Host("dead").Crash(memnet.Silent)
 			var log strings.Builder
 			x := c.open("joiner", "joiner", []string{c.addr("seed"), c.addr("dead")}, logTo(&log))
-			ctx, cancel := context.WithTimeout(c.t.Context(), 2100*time.Millisecond) // just after the dead seed has timed out
+			// Just after the dead seed has timed out.
+			ctx, cancel := context.WithTimeout(c.t.Context(), 2100*time.Millisecond)
 			defer cancel()
 			if err := x.WaitReady(ctx, 2); !errors.Is(err, r.want) || !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("%+v: %v", r, err)
@@ -262,8 +266,8 @@ func (g gatedDialer) DialContext(ctx context.Context, network, address string) (
 	return g.Host.DialContext(ctx, network, address)
 }
 
-// Gossip to its old address can give a restarted member the whole view. Then no repair starts a push/pull, and it has to join
-// by itself.
+// Gossip to its old address can give a restarted member the whole view. Then no repair starts a push/pull, and it has
+// to join by itself.
 func TestJoinsMemberKnownFromGossip(t *testing.T) {
 	for _, seed := range []string{"dead", "a", ""} {
 		t.Run("seed="+seed, func(t *testing.T) {

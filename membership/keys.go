@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
 
-// Errors of key rotation: ErrNoKeys for UseKey on a member that has no key, ErrKey if a key is invalid or in the wrong state
-// for the step. [Members.JoinError] wraps ErrKey if a seed has other keys.
+// Errors of key rotation: ErrNoKeys for UseKey on a member that has no key, ErrKey if a key is invalid or in the wrong
+// state for the step. [Members.JoinError] wraps ErrKey if a seed has other keys.
 var (
 	ErrNoKeys = errors.New("membership: the cluster is not encrypted")
 	ErrKey    = packet.ErrKey
@@ -23,15 +23,15 @@ var (
 //	on:  AddKey(key), UseKey(key), RemoveKey(Plaintext())
 //	off: AddKey(Plaintext()), UseKey(Plaintext()), RemoveKey(key)
 //
-// While it is installed, any host that reaches the port can join, but the keys of a member that has a secret one change only
-// at the request of a holder. A key never travels in the clear. But without Config.TLS, a cluster's first key goes to whoever
-// has joined or sits in the middle, and any host can add one. To rule that out, use three rolling restarts instead, with
-// Config.Keys {Plaintext(), key}, then {key, Plaintext()}, then {key}.
+// While it is installed, any host that reaches the port can join, but the keys of a member that has a secret one change
+// only at the request of a holder. A key never travels in the clear. But without Config.TLS, a cluster's first key goes
+// to whoever has joined or sits in the middle, and any host can add one. To rule that out, use three rolling restarts
+// instead, with Config.Keys {Plaintext(), key}, then {key, Plaintext()}, then {key}.
 func Plaintext() []byte { return []byte(packet.Plaintext) }
 
 // MissingError names the members that block a step of a key rotation or did not confirm it. These are members that are
-// unreachable and have not left (call Forget for one that will not return), and members that missed the previous step. The
-// step stays in effect on the members that confirmed it; repeat the call to complete it.
+// unreachable and have not left (call Forget for one that will not return), and members that missed the previous step.
+// The step stays in effect on the members that confirmed it; repeat the call to complete it.
 type MissingError struct {
 	Doing   string
 	Members []string // sorted
@@ -49,12 +49,12 @@ func (e *MissingError) Error() string {
 // Unwrap returns the members' errors.
 func (e *MissingError) Unwrap() error { return e.Err }
 
-// AddKey installs a key of 16, 24 or 32 bytes on all members, for decryption only. It is the first of the three steps of a
-// key rotation: UseKey then makes it the encryption key, and RemoveKey removes the old one. Each step waits until this
-// member has joined, and every member must confirm it.
+// AddKey installs a key of 16, 24 or 32 bytes on all members, for decryption only. It is the first of the three steps
+// of a key rotation: UseKey then makes it the encryption key, and RemoveKey removes the old one. Each step waits until
+// this member has joined, and every member must confirm it.
 //
-// Keys are not stored on disk. A member that starts later needs the new key in Config.Keys, and after UseKey as the first
-// one. [Plaintext] shows how to turn encryption on and off.
+// Keys are not stored on disk. A member that starts later needs the new key in Config.Keys, and after UseKey as the
+// first one. [Plaintext] shows how to turn encryption on and off.
 //
 // Errors: ErrKey, ErrNoKeys, *MissingError, and ctx's error.
 func (m *Members) AddKey(ctx context.Context, key []byte) error {
@@ -72,7 +72,9 @@ func (m *Members) RemoveKey(ctx context.Context, key []byte) error {
 }
 
 // changeKeys runs each check and then op on all members. It stops at the first step that some member does not confirm.
-func (m *Members) changeKeys(ctx context.Context, doing string, checks []packet.KeyOp, op packet.KeyOp, key []byte) error {
+func (m *Members) changeKeys(
+	ctx context.Context, doing string, checks []packet.KeyOp, op packet.KeyOp, key []byte,
+) error {
 	if op == packet.UseKey && string(key) != packet.Plaintext && !m.cfg.keys.Decrypts() {
 		return fmt.Errorf("membership: %s: %w", doing, ErrNoKeys)
 	}
@@ -104,8 +106,8 @@ func (m *Members) changeKeys(ctx context.Context, doing string, checks []packet.
 	return nil
 }
 
-// chooseKeyMethod returns how a step travels. It is encrypted with a key that we hold, which proves our right to it, unless
-// members may lack that key because the step itself adds or removes it.
+// chooseKeyMethod returns how a step travels. It is encrypted with a key that we hold, which proves our right to it,
+// unless members may lack that key because the step itself adds or removes it.
 func (m *Members) chooseKeyMethod(op packet.KeyOp, key []byte) rpcMethod {
 	if ring := m.cfg.keys; !ring.Decrypts() || !ring.Encrypts() && op != packet.UseKey && ring.SealsWith(key) {
 		return methodSecretKeyOp

@@ -74,7 +74,8 @@ func TestChangeKeys(t *testing.T) {
 				t.Error("one with the old key was let in")
 			}
 			stale.close()
-			// A last attempt to join may still be under way, and would succeed once the old key is back. Let its streams time out.
+			// A last attempt to join may still be under way, and would succeed once the old key is back. Let its
+			// streams time out.
 			time.Sleep(10 * time.Second)
 			c.open("new", "new", c.seeds(3), func(cfg *membership.Config) { cfg.Keys = [][]byte{fresh} })
 			c.within(5*time.Second, "one with the new key", c.converged)

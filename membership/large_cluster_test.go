@@ -9,8 +9,9 @@ import (
 	"github.com/clusterparts/clusterparts/membership"
 )
 
-// TestHundred checks that join, update, leave and crash reach 100 members within about twice the target latencies. Gossip
-// peers are random, so the last member is sometimes late. The targets themselves are checked in bench. One run costs 6 s.
+// TestHundred checks that join, update, leave and crash reach 100 members within about twice the target latencies.
+// Gossip peers are random, so the last member is sometimes late. The targets themselves are checked in bench. One run
+// costs 6 s.
 func TestHundred(t *testing.T) {
 	if testing.Short() || scale.Factor() < 1 {
 		t.Skip("long")
@@ -18,7 +19,8 @@ func TestHundred(t *testing.T) {
 	runLifecycle(t, 100)
 }
 
-// TestFiveHundred is TestHundred with 500 members. It costs 105 CPU seconds and should take under 90 s on two idle cores.
+// TestFiveHundred is TestHundred with 500 members. It costs 105 CPU seconds and should take under 90 s on two idle
+// cores.
 func TestFiveHundred(t *testing.T) {
 	if testing.Short() || scale.Factor() < nightlyScale {
 		t.Skip("only by night")
@@ -38,8 +40,10 @@ func runLifecycle(t *testing.T, n int) {
 		time.Sleep(20 * time.Second)
 		after := c.net.Stats()
 		per := func(sum uint64) float64 { return float64(sum) / float64(n) / 20 }
-		t.Logf("steady, a node and second: %.1f packets, %.0f bytes, %.2f streams, %.0f bytes", per(after.Packets-before.Packets),
-			per(after.PacketBytes-before.PacketBytes), per(after.Streams-before.Streams), per(after.StreamBytes-before.StreamBytes))
+		t.Logf("steady, a node and second: %.1f packets, %.0f bytes, %.2f streams, %.0f bytes",
+			per(after.Packets-before.Packets),
+			per(after.PacketBytes-before.PacketBytes), per(after.Streams-before.Streams),
+			per(after.StreamBytes-before.StreamBytes))
 		x := c.open("new", "new", c.seeds(3))
 		join := c.within(1500*time.Millisecond, "join", c.converged)
 		time.Sleep(10 * time.Second)

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// asyncLog passes log lines to the user's handler on a separate goroutine, so that a slow handler cannot block memberlist or
-// the transport.
+// asyncLog passes log lines to the user's handler on a separate goroutine, so that a slow handler cannot block
+// memberlist or the transport.
 type asyncLog struct {
 	logger *slog.Logger
 	lines  chan slog.Record
@@ -118,23 +118,26 @@ func (e *memberlistLogWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// parseMemberlistLine splits a line into level and text. memberlist's errors are mostly about other members, so they become
-// warnings; its info lines become debug lines, as does its warning about a member that waits for its checks. So do
-// its failures to reach a member, which come with each probe of a dead one: Members warns once, when that has failed.
+// parseMemberlistLine splits a line into level and text. memberlist's errors are mostly about other members, so they
+// become warnings; its info lines become debug lines, as does its warning about a member that waits for its checks. So
+// do its failures to reach a member, which come with each probe of a dead one: Members warns once, when that has
+// failed.
 func parseMemberlistLine(s string) (slog.Level, string) {
 	tag, text, ok := strings.Cut(s, "] ")
 	if !ok || !strings.HasPrefix(tag, "[") {
 		return slog.LevelWarn, s
 	}
 	text = strings.TrimPrefix(text, "memberlist: ")
-	if tag == "[DEBUG" || tag == "[INFO" || strings.HasSuffix(text, errUnchecked.Error()) || isAboutUnreachedMember(text) {
+	if tag == "[DEBUG" || tag == "[INFO" || strings.HasSuffix(text, errUnchecked.Error()) ||
+		isAboutUnreachedMember(text) {
 		return slog.LevelDebug, text
 	}
 	return slog.LevelWarn, text
 }
 
 func isAboutUnreachedMember(text string) bool {
+	// A probe of the member that had this address, as before a restart.
 	return strings.HasPrefix(text, "Failed to send ") || strings.HasPrefix(text, "Failed to forward ack") ||
 		strings.HasPrefix(text, "Failed fallback TCP ping") || strings.HasPrefix(text, "Push/Pull with ") ||
-		strings.HasPrefix(text, "Got ping for unexpected node") // a probe of the member that had this address, as before a restart
+		strings.HasPrefix(text, "Got ping for unexpected node")
 }

@@ -43,7 +43,9 @@ func TestLoopback(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, x := range m.All() {
-			awaitMember(ctx, t, m, x.Name, func(x membership.Member) bool { return x.State == membership.Alive && len(x.Attributes.Offers) == 1 })
+			awaitMember(ctx, t, m, x.Name, func(x membership.Member) bool {
+				return x.State == membership.Alive && len(x.Attributes.Offers) == 1
+			})
 		}
 	}
 	if err := ms[1].Leave(ctx); err != nil {
@@ -122,7 +124,13 @@ func TestListenForms(t *testing.T) {
 				l.Close()
 			}
 			open := func(name string, seeds ...string) *membership.Members {
-				m, err := membership.Open(membership.Config{Name: name, Cluster: "test", Listen: listen, Seeds: seeds, Preset: membership.Local})
+				m, err := membership.Open(membership.Config{
+					Name:    name,
+					Cluster: "test",
+					Listen:  listen,
+					Seeds:   seeds,
+					Preset:  membership.Local,
+				})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -156,7 +164,12 @@ func TestOwnSeed(t *testing.T) {
 		}
 		_, port, _ := net.SplitHostPort(l.Addr().String())
 		l.Close()
-		m, err := membership.Open(membership.Config{Name: "a", Cluster: "test", Listen: "0.0.0.0:" + port, Seeds: []string{"127.0.0.1:" + port, "127.0.0.2:" + port}})
+		m, err := membership.Open(membership.Config{
+			Name:    "a",
+			Cluster: "test",
+			Listen:  "0.0.0.0:" + port,
+			Seeds:   []string{"127.0.0.1:" + port, "127.0.0.2:" + port},
+		})
 		if errors.Is(err, membership.ErrAddrInUse) {
 			continue
 		}
@@ -173,7 +186,9 @@ func TestOwnSeed(t *testing.T) {
 }
 
 // awaitMember waits until m's view of the named member satisfies ok.
-func awaitMember(ctx context.Context, t *testing.T, m *membership.Members, name string, ok func(membership.Member) bool) {
+func awaitMember(
+	ctx context.Context, t *testing.T, m *membership.Members, name string, ok func(membership.Member) bool,
+) {
 	t.Helper()
 	for ev, err := range m.Watch(ctx) {
 		if err != nil {

@@ -43,7 +43,8 @@ func TestGarbage(t *testing.T) {
 					case 3: // a well-formed compound message with garbage parts
 						return slices.Concat(header, []byte{7, 1, byte(len(b) >> 8), byte(len(b)), byte(kind)}, b)
 					case 4: // a map of memberlist's fields with wrong types
-						return slices.Concat(header, []byte{byte(kind), 0x83}, []byte("\xa4Node\xc0\xabIncarnation\xa1x\xa4Meta"), b)
+						return slices.Concat(header, []byte{byte(kind), 0x83},
+							[]byte("\xa4Node\xc0\xabIncarnation\xa1x\xa4Meta"), b)
 					default: // a random fetch request
 						h := slices.Clone(header)
 						h[1] = 1

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// State is a member's liveness as one observer sees it; observers may disagree for a while. Only Left means that the member
-// will not return under its current boot.
+// State is a member's liveness as one observer sees it; observers may disagree for a while. Only Left means that the
+// member will not return under its current boot.
 type State uint8
 
 // The states of a member.

@@ -20,7 +20,8 @@ func TestHealth(t *testing.T) {
 				return func() string {
 					for _, n := range c.nodes {
 						if x, _ := n.Member(sick.name); !ok(x.Health) {
-							return fmt.Sprintf("%s thinks its health %d, itself %d", n.name, x.Health, sick.Stats().Health)
+							return fmt.Sprintf("%s thinks its health %d, itself %d",
+								n.name, x.Health, sick.Stats().Health)
 						}
 					}
 					return ""
@@ -96,7 +97,9 @@ func TestAgreed(t *testing.T) {
 func TestAddrs(t *testing.T) {
 	simulate(t, 1, lan, func(c *cluster) {
 		six := netip.MustParseAddr("fd00::1")
-		a := c.open(nodeName(0), nodeName(0), nil, func(cfg *membership.Config) { cfg.Attributes.Addrs = []netip.Addr{six} })
+		a := c.open(nodeName(0), nodeName(0), nil, func(cfg *membership.Config) {
+			cfg.Attributes.Addrs = []netip.Addr{six}
+		})
 		b := c.open(nodeName(1), nodeName(1), c.seeds(1))
 		c.within(3*time.Second, "both", c.converged)
 		x, _ := b.Member(a.name)

@@ -83,11 +83,11 @@ type Members struct {
 	reach           reachability
 }
 
-// Open starts a member. It returns as soon as its sockets are open. Joining continues in the background for as long as it
-// takes; WaitReady waits for it.
+// Open starts a member. It returns as soon as its sockets are open. Joining continues in the background for as long as
+// it takes; WaitReady waits for it.
 //
-// An invalid Config is rejected with one *clusterparts.FieldError per invalid field, joined. Other errors are ErrAddrInUse,
-// ErrDirInUse, ErrDirVersion, and those of the operating system.
+// An invalid Config is rejected with one *clusterparts.FieldError per invalid field, joined. Other errors are
+// ErrAddrInUse, ErrDirInUse, ErrDirVersion, and those of the operating system.
 func Open(c Config) (*Members, error) {
 	cfg, err := c.resolveSettings()
 	if err != nil {
@@ -205,9 +205,10 @@ func (m *Members) All() []Member {
 	return all
 }
 
-// Watch yields a Put for each member, then Synced, then changes. Synced comes after the first push/pull with another member,
-// or without one if there is none (Stats.Alone). A member that fails, stops or leaves is a Put with its new State; the Delete
-// follows after Config.ReapAfter. The last pair has the context's error or one that wraps clusterparts.ErrClosed.
+// Watch yields a Put for each member, then Synced, then changes. Synced comes after the first push/pull with another
+// member, or without one if there is none (Stats.Alone). A member that fails, stops or leaves is a Put with its new
+// State; the Delete follows after Config.ReapAfter. The last pair has the context's error or one that wraps
+// clusterparts.ErrClosed.
 func (m *Members) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Member], error] {
 	return func(yield func(clusterparts.Event[Member], error) bool) {
 		for ev, err := range m.feed.Watch(ctx) {
@@ -222,8 +223,8 @@ func (m *Members) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Member
 	}
 }
 
-// WaitReady waits until this member has joined (Watch sent Synced) and at least n members, including itself, are up. If ctx
-// ends first, the error wraps both ctx's error and that of [Members.JoinError].
+// WaitReady waits until this member has joined (Watch sent Synced) and at least n members, including itself, are up. If
+// ctx ends first, the error wraps both ctx's error and that of [Members.JoinError].
 func (m *Members) WaitReady(ctx context.Context, n int) error {
 	up, synced := map[string]bool{}, false
 	for ev, err := range m.Watch(ctx) {

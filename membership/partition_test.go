@@ -41,7 +41,8 @@ func TestPartition(t *testing.T) {
 					c.within(0, "failed", func() string {
 						for _, n := range c.up() {
 							for _, o := range c.up() {
-								if want := (n.name < nodeName(9)) == (o.name < nodeName(9)); want != n.state(o.name).Up() {
+								want := (n.name < nodeName(9)) == (o.name < nodeName(9))
+								if want != n.state(o.name).Up() {
 									return fmt.Sprintf("%s sees %s as %v", n.name, o.name, n.state(o.name))
 								}
 							}
@@ -110,7 +111,13 @@ func TestLoss(t *testing.T) {
 		duration = min(duration, 2*time.Minute)
 	}
 	forEachSeed(t, 1, func(t *testing.T, seed uint64) {
-		simulate(t, seed, memnet.Link{Latency: lan.Latency, Jitter: lan.Jitter, Loss: 0.3, Duplicate: 0.05, Reorder: 0.05}, func(c *cluster) {
+		simulate(t, seed, memnet.Link{
+			Latency:   lan.Latency,
+			Jitter:    lan.Jitter,
+			Loss:      0.3,
+			Duplicate: 0.05,
+			Reorder:   0.05,
+		}, func(c *cluster) {
 			c.form(scale.ForRace(10, 6), 3, 0, 10*time.Second)
 			time.Sleep(duration)
 			for _, n := range c.nodes {

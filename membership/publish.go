@@ -15,18 +15,20 @@ type Message struct {
 	Data  []byte // shared between subscribers; do not modify
 }
 
-// MaxMessage is the maximum combined size of topic and data in Publish, in bytes. A message must fit in a gossip packet.
+// MaxMessage is the maximum combined size of topic and data in Publish, in bytes. A message must fit in a gossip
+// packet.
 const MaxMessage = 800
 
-// Publish gossips a message to all live members, including this one. Delivery is best effort and at most once: nearly all
-// members receive it within a few gossip intervals, but partitioned members and later joiners miss it. Messages can be
-// reordered; Message.Seq gives the sender's order. Gossip carries a few full-size messages per second. For data that must
-// not be lost, use Attributes, Query or a store.
+// Publish gossips a message to all live members, including this one. Delivery is best effort and at most once: nearly
+// all members receive it within a few gossip intervals, but partitioned members and later joiners miss it. Messages can
+// be reordered; Message.Seq gives the sender's order. Gossip carries a few full-size messages per second. For data that
+// must not be lost, use Attributes, Query or a store.
 //
 // Errors: ErrTooLarge; ErrBehind if 1,024 messages are waiting to be sent; clusterparts.ErrClosed after Close.
 func (m *Members) Publish(topic string, data []byte) error {
 	if n := len(topic) + len(data); n > MaxMessage || len(topic) > 255 {
-		return fmt.Errorf("%w: a message of %d bytes, limit %d; a topic of %d, limit 255", ErrTooLarge, n, MaxMessage, len(topic))
+		return fmt.Errorf("%w: a message of %d bytes, limit %d; a topic of %d, limit 255",
+			ErrTooLarge, n, MaxMessage, len(topic))
 	}
 	in := m.inbox()
 	in.mu.Lock()
@@ -49,11 +51,12 @@ func (m *Members) Publish(topic string, data []byte) error {
 	return nil
 }
 
-// Send delivers a message of up to 1 MiB to the subscribers of a topic on one member, over a stream. It returns nil once the
-// message is queued for them, so successive calls arrive in order. After a network error it may have arrived, at most once.
+// Send delivers a message of up to 1 MiB to the subscribers of a topic on one member, over a stream. It returns nil
+// once the message is queued for them, so successive calls arrive in order. After a network error it may have arrived,
+// at most once.
 //
-// Errors: ErrNotUp; ErrTooLarge; ErrUnanswered if the member has no subscriber, has one that is 4,096 messages or 16 MiB
-// behind, or runs a version without Send; network errors; ctx's error; clusterparts.ErrClosed after Close.
+// Errors: ErrNotUp; ErrTooLarge; ErrUnanswered if the member has no subscriber, has one that is 4,096 messages or 16
+// MiB behind, or runs a version without Send; network errors; ctx's error; clusterparts.ErrClosed after Close.
 func (m *Members) Send(ctx context.Context, name, topic string, data []byte) error {
 	body, err := encodeTopicBody(topic, data)
 	if x, _ := m.Member(name); !x.State.Up() {
@@ -77,8 +80,8 @@ func (m *Members) handleSendRequest(req rpcRequest) error {
 	return m.subscriptions.offerToTopic(Message{Topic: topic, From: name, Boot: boot, Data: data})
 }
 
-// Subscribe yields the messages published or sent on a topic, from when the iteration starts. The last pair is always an error:
-// ctx's error, clusterparts.ErrClosed, or ErrBehind if the subscriber falls 4,096 messages behind.
+// Subscribe yields the messages published or sent on a topic, from when the iteration starts. The last pair is always
+// an error: ctx's error, clusterparts.ErrClosed, or ErrBehind if the subscriber falls 4,096 messages behind.
 func (m *Members) Subscribe(ctx context.Context, topic string) iter.Seq2[Message, error] {
 	return m.subscriptions.subscribeToTopic(ctx, topic)
 }

@@ -17,54 +17,57 @@ import (
 // A published message reaches every member once, despite lost and duplicated packets.
 func TestPublish(t *testing.T) {
 	forEachSeed(t, 5, func(t *testing.T, seed uint64) {
-		simulate(t, seed, memnet.Link{Latency: lan.Latency, Jitter: lan.Jitter, Loss: 0.05, Duplicate: 0.05}, func(c *cluster) {
-			c.form(10, 3, 0, 5*time.Second)
-			time.Sleep(5 * time.Second)
-			var mu sync.Mutex
-			got := map[string][]string{}
-			var wg sync.WaitGroup
-			ctx, cancel := context.WithCancel(c.t.Context())
-			for _, n := range c.nodes {
-				wg.Go(func() {
-					for m, err := range n.Subscribe(ctx, "news") {
-						if err != nil {
-							if !errors.Is(err, context.Canceled) {
-								t.Errorf("%s: %v", n.name, err)
+		simulate(t, seed, memnet.Link{Latency: lan.Latency, Jitter: lan.Jitter, Loss: 0.05, Duplicate: 0.05},
+			func(c *cluster) {
+				c.form(10, 3, 0, 5*time.Second)
+				time.Sleep(5 * time.Second)
+				var mu sync.Mutex
+				got := map[string][]string{}
+				var wg sync.WaitGroup
+				ctx, cancel := context.WithCancel(c.t.Context())
+				for _, n := range c.nodes {
+					wg.Go(func() {
+						for m, err := range n.Subscribe(ctx, "news") {
+							if err != nil {
+								if !errors.Is(err, context.Canceled) {
+									t.Errorf("%s: %v", n.name, err)
+								}
+								return
 							}
-							return
+							mu.Lock()
+							got[n.name] = append(got[n.name], fmt.Sprintf("%s %d %s", m.From, m.Seq, m.Data))
+							mu.Unlock()
 						}
-						mu.Lock()
-						got[n.name] = append(got[n.name], fmt.Sprintf("%s %d %s", m.From, m.Seq, m.Data))
-						mu.Unlock()
+					})
+				}
+				time.Sleep(time.Millisecond)
+				var want []string
+				for i := range 30 {
+					from := c.nodes[i%3]
+					data := fmt.Sprint("message ", i)
+					err := errors.Join(from.Publish("news", []byte(data)), from.Publish("other", []byte("x")))
+					if err != nil {
+						t.Fatal(err)
 					}
-				})
-			}
-			time.Sleep(time.Millisecond)
-			var want []string
-			for i := range 30 {
-				from := c.nodes[i%3]
-				data := fmt.Sprint("message ", i)
-				if err := errors.Join(from.Publish("news", []byte(data)), from.Publish("other", []byte("x"))); err != nil {
-					t.Fatal(err)
+					want = append(want, fmt.Sprintf("%s %d %s", from.name, i/3*2+1, data))
+					time.Sleep(20 * time.Millisecond)
 				}
-				want = append(want, fmt.Sprintf("%s %d %s", from.name, i/3*2+1, data))
-				time.Sleep(20 * time.Millisecond)
-			}
-			time.Sleep(3 * time.Second)
-			cancel()
-			wg.Wait()
-			slices.Sort(want)
-			for _, n := range c.nodes {
-				all := got[n.name]
-				slices.Sort(all)
-				if !slices.Equal(all, want) {
-					t.Errorf("%s has %d messages, want %d: %q", n.name, len(all), len(want), all)
+				time.Sleep(3 * time.Second)
+				cancel()
+				wg.Wait()
+				slices.Sort(want)
+				for _, n := range c.nodes {
+					all := got[n.name]
+					slices.Sort(all)
+					if !slices.Equal(all, want) {
+						t.Errorf("%s has %d messages, want %d: %q", n.name, len(all), len(want), all)
+					}
 				}
-			}
-			if err := c.nodes[0].Publish("news", make([]byte, membership.MaxMessage)); !errors.Is(err, membership.ErrTooLarge) {
-				t.Error(err)
-			}
-		})
+				err := c.nodes[0].Publish("news", make([]byte, membership.MaxMessage))
+				if !errors.Is(err, membership.ErrTooLarge) {
+					t.Error(err)
+				}
+			})
 	})
 }
 

@@ -15,9 +15,9 @@ type Reply struct {
 	Data []byte
 }
 
-// Handler answers queries from any member, including this one. Calls run concurrently, each on its own goroutine. ctx is
-// cancelled when the query times out or the member closes. Close waits for handlers, so a Handler must call Close, Leave or
-// Shutdown only on another goroutine. A returned error is sent to the caller as text.
+// Handler answers queries from any member, including this one. Calls run concurrently, each on its own goroutine. ctx
+// is cancelled when the query times out or the member closes. Close waits for handlers, so a Handler must call Close,
+// Leave or Shutdown only on another goroutine. A returned error is sent to the caller as text.
 type Handler func(ctx context.Context, from string, data []byte) ([]byte, error)
 
 // ErrUnanswered is Query's error for a member that has no Handler for the topic, or whose Handler failed. It is Send's
@@ -42,8 +42,8 @@ func (m *Members) Answer(topic string, f Handler) (stop func()) {
 	}
 }
 
-// Query sends a request to all live members, including this one, and yields one pair per member as the replies arrive. Each
-// pair has the member's name and either its answer or an error: ErrUnanswered, a network error or ctx's error.
+// Query sends a request to all live members, including this one, and yields one pair per member as the replies arrive.
+// Each pair has the member's name and either its answer or an error: ErrUnanswered, a network error or ctx's error.
 //
 // Requests and replies use streams, so they survive packet loss, and may be up to 1 MiB each. A larger request yields
 // ErrTooLarge for every member.
@@ -53,8 +53,8 @@ func (m *Members) Query(ctx context.Context, topic string, data []byte) iter.Seq
 	}
 }
 
-// QueryMembers is Query for the named members alone. It yields one pair per distinct name, with ErrNotUp for a member that
-// is unknown or down. To ask by label or distance, take the names from All or Nearest.
+// QueryMembers is Query for the named members alone. It yields one pair per distinct name, with ErrNotUp for a member
+// that is unknown or down. To ask by label or distance, take the names from All or Nearest.
 func (m *Members) QueryMembers(ctx context.Context, names []string, topic string, data []byte) iter.Seq2[Reply, error] {
 	return func(yield func(Reply, error) bool) {
 		members := map[string]netip.AddrPort{}
@@ -69,7 +69,9 @@ func (m *Members) QueryMembers(ctx context.Context, names []string, topic string
 	}
 }
 
-func (m *Members) queryAddrs(ctx context.Context, members map[string]netip.AddrPort, topic string, data []byte, yield func(Reply, error) bool) {
+func (m *Members) queryAddrs(
+	ctx context.Context, members map[string]netip.AddrPort, topic string, data []byte, yield func(Reply, error) bool,
+) {
 	body, err := encodeTopicBody(topic, data)
 	if err != nil {
 		for name := range members {
@@ -80,7 +82,9 @@ func (m *Members) queryAddrs(ctx context.Context, members map[string]netip.AddrP
 		return
 	}
 	req := rpcRequest{methodQuery, m.ownWireName(), body}
-	m.callMembers(ctx, members, req, func(name string, answer []byte, err error) bool { return yield(Reply{name, answer}, err) })
+	m.callMembers(ctx, members, req, func(name string, answer []byte, err error) bool {
+		return yield(Reply{name, answer}, err)
+	})
 }
 
 func encodeTopicBody(topic string, data []byte) ([]byte, error) {

@@ -44,7 +44,14 @@ func TestQuery(t *testing.T) {
 			return all
 		}
 		big := make([]byte, 500_000)
-		want := map[string]string{nodeName(0): "n000 500000", nodeName(1): "n000 500001", nodeName(2): "n000 500002", nodeName(3): "unanswered", nodeName(4): "n000 500004", nodeName(5): "unanswered"}
+		want := map[string]string{
+			nodeName(0): "n000 500000",
+			nodeName(1): "n000 500001",
+			nodeName(2): "n000 500002",
+			nodeName(3): "unanswered",
+			nodeName(4): "n000 500004",
+			nodeName(5): "unanswered",
+		}
 		if got := ask(c.t.Context(), big); fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
@@ -71,7 +78,10 @@ func TestQuery(t *testing.T) {
 			break // must not leak
 		}
 		for _, n := range c.nodes { // within the query timeout
-			n.Answer("slow", func(context.Context, string, []byte) ([]byte, error) { time.Sleep(8 * time.Second); return nil, nil })
+			n.Answer("slow", func(context.Context, string, []byte) ([]byte, error) {
+				time.Sleep(8 * time.Second)
+				return nil, nil
+			})
 		}
 		for r, err := range c.nodes[0].Query(c.t.Context(), "slow", nil) {
 			if err != nil {
@@ -169,7 +179,10 @@ func TestQueryMembers(t *testing.T) {
 		c.form(3, 1, 0, 3*time.Second)
 		var asked atomic.Int32
 		for _, n := range c.nodes {
-			n.Answer("name", func(context.Context, string, []byte) ([]byte, error) { asked.Add(1); return []byte(n.name), nil })
+			n.Answer("name", func(context.Context, string, []byte) ([]byte, error) {
+				asked.Add(1)
+				return []byte(n.name), nil
+			})
 		}
 		var got []string
 		for r, err := range c.nodes[0].QueryMembers(c.t.Context(), []string{"n002", "nobody", "n002"}, "name", nil) {

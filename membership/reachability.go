@@ -108,8 +108,8 @@ func (m *Members) pickLivePeer() (peer *Member) {
 	return peer
 }
 
-// diagnoseWithPeer asks a member to dial back. It pings it too, since memberlist's own probes slow down in trouble; the ack
-// cancels any diagnosis.
+// diagnoseWithPeer asks a member to dial back. It pings it too, since memberlist's own probes slow down in trouble; the
+// ack cancels any diagnosis.
 func (m *Members) diagnoseWithPeer(peer *Member) diagnosis {
 	node := m.node.Load()
 	ping := packet.EncodePing(0, wireName(peer.Name, peer.Boot), node.inbox.self, node.advertise)
@@ -117,7 +117,8 @@ func (m *Members) diagnoseWithPeer(peer *Member) diagnosis {
 	failure, err := m.callMember(m.ctx, peer.Name, peer.Addr, rpcRequest{method: methodDialBack, wire: node.inbox.self})
 	switch {
 	case len(failure) > 0:
-		m.logs.logAttrs(slog.LevelDebug, "a member could not dial back", slog.String("name", peer.Name), slog.String("error", string(failure)))
+		m.logs.logAttrs(slog.LevelDebug, "a member could not dial back",
+			slog.String("name", peer.Name), slog.String("error", string(failure)))
 		return unreachable
 	case err == nil || errors.Is(err, ErrUnanswered): // an older member cannot dial back, but shows that TCP works
 		return udpBlocked
@@ -125,8 +126,8 @@ func (m *Members) diagnoseWithPeer(peer *Member) diagnosis {
 	return undiagnosed
 }
 
-// recordDiagnosis ends a check. An unreachable member starts no push/pull: it would learn of every suspicion and refute it,
-// and so look alive to members that cannot reach it.
+// recordDiagnosis ends a check. An unreachable member starts no push/pull: it would learn of every suspicion and refute
+// it, and so look alive to members that cannot reach it.
 func (m *Members) recordDiagnosis(d diagnosis, peer *Member, begun time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -153,7 +154,8 @@ func (m *Members) confirmDiagnosis(d diagnosis, now time.Time) {
 	case udpBlocked:
 		m.logs.logAttrs(slog.LevelWarn, "TCP reaches other members but UDP does not; check the firewall", addr)
 	case unreachable:
-		m.logs.logAttrs(slog.LevelWarn, "other members cannot reach this one; check Config.Advertise and the firewall", addr)
+		m.logs.logAttrs(slog.LevelWarn, "other members cannot reach this one; check Config.Advertise and the firewall",
+			addr)
 	case undiagnosed:
 		m.logs.logAttrs(slog.LevelInfo, "acks are no longer missing", addr)
 	}

@@ -55,7 +55,9 @@ func TestUDPBlocked(t *testing.T) {
 			}
 			for _, n := range c.nodes {
 				seen, _ := n.Member("x")
-				if s := n.Stats(); s.UDPBlocked != (n == x) || s.Degraded != (n == x) || (s.Health == 7) != (n == x) || s.Unreachable || seen.Health != 7 {
+				s := n.Stats()
+				if s.UDPBlocked != (n == x) || s.Degraded != (n == x) || (s.Health == 7) != (n == x) || s.Unreachable ||
+					seen.Health != 7 {
 					t.Errorf("%+v: %s sees health %d, and has %+v", drop, n.name, seen.Health, s)
 				}
 			}
@@ -78,11 +80,14 @@ func TestUnreachable(t *testing.T) {
 			c.form(3, 1, 0, 3*time.Second)
 			c.net.Host("nowhere").Crash(memnet.Silent)
 			var log strings.Builder
-			x := c.open("x", "x", c.seeds(1), logTo(&log), func(cfg *membership.Config) { cfg.Advertise = parse(t, c.addr(host)) })
+			x := c.open("x", "x", c.seeds(1), logTo(&log), func(cfg *membership.Config) {
+				cfg.Advertise = parse(t, c.addr(host))
+			})
 			c.until(25*time.Second, "told", func() bool { return x.Self().Unreachable })
 			time.Sleep(2 * time.Second)
 			c.within(30*time.Second, "failed to the others", c.allSee("x", membership.Failed))
-			if s := x.Stats(); !s.Unreachable || !s.Degraded || s.UDPBlocked || s.Repairs > 0 || c.nodes[0].Stats().Unreachable {
+			s := x.Stats()
+			if !s.Unreachable || !s.Degraded || s.UDPBlocked || s.Repairs > 0 || c.nodes[0].Stats().Unreachable {
 				t.Errorf("%s: %+v", host, s)
 			}
 			x.close()

@@ -13,14 +13,15 @@ import (
 func (in *inbox) AckPayload() []byte {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	hashes := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, in.namesHash), in.stateHash^in.intentsHash)
+	hashes := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, in.namesHash),
+		in.stateHash^in.intentsHash)
 	return in.coordinates.ownCoordinate().appendEncoded(hashes)
 }
 
-// NotifyPingComplete requests a push/pull with a member whose view differs from ours. Different names always trigger one.
-// Other differences are usually updates that gossip is about to deliver, so they count only after a quiet period. Without
-// this repair, a suspicion that was refuted elsewhere ends in a false failure, because the suspect ignores accusations that
-// are older than its refutation.
+// NotifyPingComplete requests a push/pull with a member whose view differs from ours. Different names always trigger
+// one. Other differences are usually updates that gossip is about to deliver, so they count only after a quiet period.
+// Without this repair, a suspicion that was refuted elsewhere ends in a false failure, because the suspect ignores
+// accusations that are older than its refutation.
 func (in *inbox) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, payload []byte) {
 	in.mu.Lock()
 	if _, up := in.up[n.Name]; up {

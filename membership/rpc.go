@@ -17,20 +17,24 @@ import (
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
 
-// rpcMethod identifies a request between two members. Every request is sent by callMember and served by serveRequest: one
-// stream carries one request frame and one response frame.
+// rpcMethod identifies a request between two members. Every request is sent by callMember and served by serveRequest:
+// one stream carries one request frame and one response frame.
 //
-// The high byte of a method is the kind of its stream, the low byte is the first byte of its frame. To add a method, take the
-// next number on packet.KindRequest, and add a case to dispatchRequest. Older members answer it with an error.
+// The high byte of a method is the kind of its stream, the low byte is the first byte of its frame. To add a method,
+// take the next number on packet.KindRequest, and add a case to dispatchRequest. Older members answer it with an error.
 type rpcMethod uint16
 
 const (
-	methodQuery       rpcMethod = packet.KindRequest<<8 | 1           // length-prefixed topic, data → a Handler's answer
-	methodHasRevision rpcMethod = packet.KindRequest<<8 | 2           // revision → success if the caller's attributes have arrived
-	methodKeyOp       rpcMethod = packet.KindRequest<<8 | 3           // packet.KeyOp, key → success; always encrypted
-	methodGetProof    rpcMethod = packet.KindRequest<<8 | 4           // nothing → the callee's identity proof
-	methodSend        rpcMethod = packet.KindRequest<<8 | 5           // length-prefixed topic, data → success if a subscriber has it
-	methodDialBack    rpcMethod = packet.KindRequest<<8 | 6           // nothing → why the callee cannot reach the caller; empty if it can
+	// length-prefixed topic, data → a Handler's answer.
+	methodQuery rpcMethod = packet.KindRequest<<8 | 1
+	// Revision → success if the caller's attributes have arrived.
+	methodHasRevision rpcMethod = packet.KindRequest<<8 | 2
+	methodKeyOp       rpcMethod = packet.KindRequest<<8 | 3 // packet.KeyOp, key → success; always encrypted
+	methodGetProof    rpcMethod = packet.KindRequest<<8 | 4 // nothing → the callee's identity proof
+	// length-prefixed topic, data → success if a subscriber has it.
+	methodSend rpcMethod = packet.KindRequest<<8 | 5
+	// Nothing → why the callee cannot reach the caller; empty if it can.
+	methodDialBack    rpcMethod = packet.KindRequest<<8 | 6
 	methodGetName     rpcMethod = packet.KindRequest<<8 | 7           // nothing → the callee's wire name
 	methodSecretKeyOp rpcMethod = packet.KindSecret<<8 | 3            // methodKeyOp where one side may have no key
 	methodFetch       rpcMethod = packet.KindFetch<<8 | msgAttributes // lowest revision wanted → an attributeRecord
@@ -54,8 +58,8 @@ type rpcOptions struct {
 	hasStatus   bool // a response starts with a status; without one, an empty response means failure
 }
 
-// A fetch is frequent, read-only, and can be served by any member. So its stream saves the round trip for replay protection,
-// and its caller tries another member instead of waiting.
+// A fetch is frequent, read-only, and can be served by any member. So its stream saves the round trip for replay
+// protection, and its caller tries another member instead of waiting.
 var rpcOptionsByKind = [...]rpcOptions{
 	packet.KindRequest: {maxRequest: maxMessageBytes, timeout: requestTimeout, redial: true, namesCaller: true, hasStatus: true},
 	packet.KindSecret:  {maxRequest: 2 + 255 + 1 + 32, timeout: requestTimeout, redial: true, namesCaller: true, hasStatus: true},
@@ -71,8 +75,8 @@ const (
 	statusError = 1 // the error's text follows
 )
 
-// callMembers sends req to members, given by name, and calls f with each result until f returns false. All its goroutines have
-// ended when it returns.
+// callMembers sends req to members, given by name, and calls f with each result until f returns false. All its
+// goroutines have ended when it returns.
 func (m *Members) callMembers(ctx context.Context, members map[string]netip.AddrPort, req rpcRequest,
 	f func(name string, response []byte, err error) bool,
 ) {
@@ -104,8 +108,8 @@ func (m *Members) callMembers(ctx context.Context, members map[string]netip.Addr
 	}
 }
 
-// callMember sends req to one member and returns its response. An empty name accepts any member at addr. A call to this member
-// itself bypasses the network.
+// callMember sends req to one member and returns its response. An empty name accepts any member at addr. A call to this
+// member itself bypasses the network.
 func (m *Members) callMember(ctx context.Context, name string, addr netip.AddrPort, req rpcRequest) ([]byte, error) {
 	kind := req.method.streamKind()
 	opts := rpcOptionsByKind[kind]
@@ -137,7 +141,8 @@ func (m *Members) callMember(ctx context.Context, name string, addr netip.AddrPo
 	}
 	mustSeal := req.method == methodKeyOp
 	c, err := m.transport.dialStream(ctx, name, addr.String(), kind, mustSeal, opts.timeout)
-	for opts.redial && errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil { // the handshake's packets were lost
+	for opts.redial && errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+		// The handshake's packets were lost.
 		c, err = m.transport.dialStream(ctx, name, addr.String(), kind, mustSeal, opts.timeout)
 	}
 	if err != nil {

@@ -22,7 +22,13 @@ func FuzzRecordStream(f *testing.F) {
 // Any request from another member is either answered or rejected.
 func FuzzRequest(f *testing.F) {
 	h := memnet.New(memnet.Config{}).Host("a")
-	m, err := Open(Config{Name: "a", Cluster: "test", Network: h, Listen: h.Addr().String() + ":0", Keys: [][]byte{make([]byte, 16)}})
+	m, err := Open(Config{
+		Name:    "a",
+		Cluster: "test",
+		Network: h,
+		Listen:  h.Addr().String() + ":0",
+		Keys:    [][]byte{make([]byte, 16)},
+	})
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -11,7 +11,8 @@ type Stats struct {
 	Health   int  // from 0 (healthy) to 7 (probes and acks are late or lost)
 	Revision uint64
 
-	Alone            bool // Synced, but no other member has been met: there are no seeds, or they lead only to this member
+	// Synced, but no other member has been met: there are no seeds, or they lead only to this member.
+	Alone            bool
 	UDPBlocked       bool // TCP reaches other members and UDP does not; the view is kept by push/pull, and Health is 7
 	Unreachable      bool // other members report that they cannot reach the advertised address; Health is 7
 	Encrypts         bool // outgoing traffic is encrypted with a key
@@ -39,15 +40,26 @@ type Stats struct {
 // Stats returns the counters. It costs no more than walking the members once.
 func (m *Members) Stats() Stats {
 	s := Stats{
-		Health: int(m.currentHealth()), Encrypts: m.cfg.keys.Encrypts(), AcceptsPlaintext: m.cfg.keys.AcceptsPlaintext(),
-		Rejoins: m.count.rejoins.Load(), JoinFaults: m.count.joinFaults.Load(), Repairs: m.count.repairs.Load(),
-		Fetches: m.count.fetches.Load(), FetchFaults: m.count.fetchFaults.Load(),
-		PacketsIn: m.traffic.packetsIn.Load(), PacketsOut: m.traffic.packetsOut.Load(),
-		StreamsIn: m.traffic.streamsIn.Load(), StreamsOut: m.traffic.streamsOut.Load(),
-		BytesIn: m.traffic.bytesIn.Load(), BytesOut: m.traffic.bytesOut.Load(),
-		OtherCluster: m.drops.dropsFor(packet.OtherCluster), BadKey: m.drops.dropsFor(packet.BadKey),
-		Malformed: m.drops.dropsFor(packet.Malformed), Conflicts: m.drops.dropsFor(packet.Conflict),
-		LinesLost: m.logs.lostLines(), Refused: m.drops.dropsFor(packet.NotAdmitted),
+		Health:           int(m.currentHealth()),
+		Encrypts:         m.cfg.keys.Encrypts(),
+		AcceptsPlaintext: m.cfg.keys.AcceptsPlaintext(),
+		Rejoins:          m.count.rejoins.Load(),
+		JoinFaults:       m.count.joinFaults.Load(),
+		Repairs:          m.count.repairs.Load(),
+		Fetches:          m.count.fetches.Load(),
+		FetchFaults:      m.count.fetchFaults.Load(),
+		PacketsIn:        m.traffic.packetsIn.Load(),
+		PacketsOut:       m.traffic.packetsOut.Load(),
+		StreamsIn:        m.traffic.streamsIn.Load(),
+		StreamsOut:       m.traffic.streamsOut.Load(),
+		BytesIn:          m.traffic.bytesIn.Load(),
+		BytesOut:         m.traffic.bytesOut.Load(),
+		OtherCluster:     m.drops.dropsFor(packet.OtherCluster),
+		BadKey:           m.drops.dropsFor(packet.BadKey),
+		Malformed:        m.drops.dropsFor(packet.Malformed),
+		Conflicts:        m.drops.dropsFor(packet.Conflict),
+		LinesLost:        m.logs.lostLines(),
+		Refused:          m.drops.dropsFor(packet.NotAdmitted),
 	}
 	s.NoIdentity, s.BadIdentity = m.drops.dropsFor(packet.NoIdentity), m.drops.dropsFor(packet.BadIdentity)
 	_, s.Synced = m.feed.Synced()

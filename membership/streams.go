@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// streamSet tracks the transport's open streams, to close them with it and to limit inbound ones. At the limit, the oldest
-// inbound stream that has not sent a valid header is evicted.
+// streamSet tracks the transport's open streams, to close them with it and to limit inbound ones. At the limit, the
+// oldest inbound stream that has not sent a valid header is evicted.
 type streamSet struct {
 	maxInbound int
 	traffic    *trafficCounters

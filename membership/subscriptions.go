@@ -15,8 +15,8 @@ const maxSubscriberBacklog = 4096
 // maxOfferedBytes bounds the data that offerToTopic queues for a subscriber.
 const maxOfferedBytes = 16 << 20
 
-// subscriptionSet delivers messages to the subscribers of their topic. It is safe for concurrent use, and never waits for a
-// subscriber.
+// subscriptionSet delivers messages to the subscribers of their topic. It is safe for concurrent use, and never waits
+// for a subscriber.
 type subscriptionSet struct {
 	mu          sync.Mutex
 	closed      error
@@ -48,8 +48,8 @@ func (s *subscriptionSet) deliverToTopic(m Message) {
 	}
 }
 
-// offerToTopic queues a message for all subscribers of its topic or for none. Its sender can retry, so a subscriber that is
-// behind is not ended.
+// offerToTopic queues a message for all subscribers of its topic or for none. Its sender can retry, so a subscriber
+// that is behind is not ended.
 func (s *subscriptionSet) offerToTopic(m Message) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

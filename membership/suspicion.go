@@ -17,8 +17,8 @@ type suspicion struct {
 	since       time.Duration // when suspect or incarnation last changed, relative to inbox.createdAt
 }
 
-// inspectSent reads an outgoing packet before encryption. memberlist has no callback for suspicions, but it gossips them, so
-// they are observed here.
+// inspectSent reads an outgoing packet before encryption. memberlist has no callback for suspicions, but it gossips
+// them, so they are observed here.
 func (in *inbox) inspectSent(p []byte, to string) {
 	packet.ForEachMessage(p, func(kind byte) bool {
 		return kind == packet.PingMsg || kind == packet.SuspectMsg || kind == packet.AliveMsg
@@ -28,15 +28,17 @@ func (in *inbox) inspectSent(p []byte, to string) {
 		} else {
 			in.observeSuspicion(m.Node, suspicion{incarnation: m.Incarnation, suspect: kind == packet.SuspectMsg})
 		}
-		if kind == packet.SuspectMsg && m.Node != to { // the suspect itself is told by members that have not probed it yet
+		if kind == packet.SuspectMsg && m.Node != to {
+			// The suspect itself is told by members that have not probed it yet.
 			in.noteAccuser(m.Node, m.Incarnation, m.From)
 		}
 	})
 }
 
-// inspectReceived reads an incoming packet before memberlist does. It looks for members that announce their own departure;
-// for refutations, because memberlist's queue may lose them before inspectSent sees them; and for suspicions of this member,
-// because memberlist refutes only once, whether or not the refutation arrives. It also notes accusers, and the acks of a roll call.
+// inspectReceived reads an incoming packet before memberlist does. It looks for members that announce their own
+// departure; for refutations, because memberlist's queue may lose them before inspectSent sees them; and for suspicions
+// of this member, because memberlist refutes only once, whether or not the refutation arrives. It also notes accusers,
+// and the acks of a roll call.
 func (in *inbox) inspectReceived(p []byte) {
 	in.mu.Lock()
 	suspects, calling := in.suspects, len(in.roll) > 0
@@ -155,9 +157,9 @@ func (in *inbox) setSuspicion(wire string, s suspicion) {
 	in.suspicions[wire] = s
 }
 
-// probeSuspects sends the suspicion and a ping directly to suspected members, and reports whether there are any. About ten
-// members probe each suspect per round. Otherwise a suspect learns of the suspicion only by gossip, which under packet loss
-// may be too late.
+// probeSuspects sends the suspicion and a ping directly to suspected members, and reports whether there are any. About
+// ten members probe each suspect per round. Otherwise a suspect learns of the suspicion only by gossip, which under
+// packet loss may be too late.
 func (m *Members) probeSuspects() bool {
 	suspects := m.inbox().listSuspects()
 	asked := 0

@@ -21,8 +21,8 @@ import (
 // rememberedPings is the number of pings whose acks stopMemberlist injects.
 const rememberedPings = 256
 
-// swimNode is one boot of this member: a memberlist, its inbox, and its access to the transport. memberlist cannot change
-// a node's address, so a member whose address changes replaces its swimNode.
+// swimNode is one boot of this member: a memberlist, its inbox, and its access to the transport. memberlist cannot
+// change a node's address, so a member whose address changes replaces its swimNode.
 type swimNode struct {
 	boot       string
 	advertise  netip.AddrPort
@@ -62,9 +62,10 @@ func (m *Members) startSwimNode(boot string, advertise netip.AddrPort) (_ *swimN
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		// memberlist's goroutines inherit this label, which lets Close wait for them.
-		pprof.Do(context.Background(), pprof.Labels("clusterparts/membership", m.goroutineLabel), func(context.Context) {
-			n.memberlist, err = memberlist.Create(m.memberlistConfig(n))
-		})
+		pprof.Do(context.Background(), pprof.Labels("clusterparts/membership", m.goroutineLabel),
+			func(context.Context) {
+				n.memberlist, err = memberlist.Create(m.memberlistConfig(n))
+			})
 	})
 	wg.Wait()
 	if err != nil {
@@ -96,7 +97,9 @@ func (m *Members) memberlistConfig(n *swimNode) *memberlist.Config {
 	mc := memberlist.DefaultLANConfig()
 	mc.Name = in.self
 	mc.Transport = n
-	mc.BindAddr, mc.BindPort, mc.AdvertisePort = n.advertise.Addr().String(), int(n.advertise.Port()), int(n.advertise.Port())
+	mc.BindAddr = n.advertise.Addr().String()
+	mc.BindPort = int(n.advertise.Port())
+	mc.AdvertisePort = int(n.advertise.Port())
 	mc.AdvertiseAddr = ""
 	mc.TCPTimeout = cfg.timing.stream
 	mc.RetransmitMult = retransmitMult
@@ -184,8 +187,8 @@ func (n *swimNode) Shutdown() error                     { return nil } // the so
 
 var _ memberlist.NodeAwareTransport = (*swimNode)(nil)
 
-// swimProtocol is a *memberlist.Memberlist, and broadcastQueue a *memberlist.TransmitLimitedQueue. As interfaces they keep
-// the generic types in those from being compiled again by each importer of this package.
+// swimProtocol is a *memberlist.Memberlist, and broadcastQueue a *memberlist.TransmitLimitedQueue. As interfaces they
+// keep the generic types in those from being compiled again by each importer of this package.
 type (
 	swimProtocol interface {
 		Join(existing []string) (int, error)

@@ -186,7 +186,9 @@ func (t *transport) routeStream(c *trackedStream) {
 }
 
 // serverHandshake returns the plaintext side of an inbound stream, or tells the client why it is refused.
-func (t *transport) serverHandshake(c *trackedStream, auth *identity.Authenticator) (net.Conn, byte, identity.PeerNames, error) {
+func (t *transport) serverHandshake(
+	c *trackedStream, auth *identity.Authenticator,
+) (net.Conn, byte, identity.PeerNames, error) {
 	secured, peer, err := auth.ServerHandshake(t.ctx, c)
 	if err != nil {
 		if errors.As(err, new(tls.RecordHeaderError)) {
@@ -216,9 +218,12 @@ func (t *transport) serverHandshake(c *trackedStream, auth *identity.Authenticat
 	return s, kind, peer, err
 }
 
-// dialStream opens a stream of the given kind. With TLS the peer must prove that it has name, a member name or wire name; an
-// empty name accepts any member. timeout also sets the deadline of the stream. mustSeal encrypts it even if we send plaintext.
-func (t *transport) dialStream(ctx context.Context, name, addr string, kind byte, mustSeal bool, timeout time.Duration) (net.Conn, error) {
+// dialStream opens a stream of the given kind. With TLS the peer must prove that it has name, a member name or wire
+// name; an empty name accepts any member. timeout also sets the deadline of the stream. mustSeal encrypts it even if we
+// send plaintext.
+func (t *transport) dialStream(
+	ctx context.Context, name, addr string, kind byte, mustSeal bool, timeout time.Duration,
+) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, min(timeout, t.timing.dial))
 	defer cancel()
 	stop := context.AfterFunc(t.ctx, cancel)
@@ -243,7 +248,9 @@ func (t *transport) dialStream(ctx context.Context, name, addr string, kind byte
 }
 
 // clientHandshake returns the plaintext side of an outbound stream.
-func (t *transport) clientHandshake(ctx context.Context, c net.Conn, name, addr string, kind byte, mustSeal bool) (net.Conn, error) {
+func (t *transport) clientHandshake(
+	ctx context.Context, c net.Conn, name, addr string, kind byte, mustSeal bool,
+) (net.Conn, error) {
 	s, err := t.node.Load().inbox.auth.ClientHandshake(ctx, c, name)
 	if errors.As(err, new(tls.RecordHeaderError)) {
 		t.refusals.note(addr, packet.RefusedIdentity)

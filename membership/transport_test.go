@@ -41,10 +41,14 @@ func TestPacketSizeLimit(t *testing.T) {
 	simulate(t, 1, lan, func(c *cluster) {
 		c.enableTLS()
 		for i := range 3 {
-			c.open(strings.Repeat("a.", 62)+nodeName(i), nodeName(i), c.seeds(1), withKeyring(make([]byte, 32)), func(cfg *membership.Config) {
-				cfg.Cluster, cfg.Network = strings.Repeat("c", 63), packetMeter{Network: cfg.Network, measure: measure}
-				cfg.Attributes.Annotations = map[string]string{"a": strings.Repeat("x", 870)}
-			})
+			c.open(strings.Repeat("a.", 62)+nodeName(i), nodeName(i), c.seeds(1), withKeyring(make([]byte, 32)),
+				func(cfg *membership.Config) {
+					cfg.Cluster, cfg.Network = strings.Repeat("c", 63), packetMeter{
+						Network: cfg.Network,
+						measure: measure,
+					}
+					cfg.Attributes.Annotations = map[string]string{"a": strings.Repeat("x", 870)}
+				})
 		}
 		c.within(5*time.Second, "joined", c.converged)
 		for size := 0; size <= membership.MaxMessage; size += 50 {

@@ -63,10 +63,11 @@ func (b *boot) supersedes(o *boot) bool {
 	return b.bootID() > o.bootID()
 }
 
-// hasOutlived reports whether b has stayed up long after o, which supersedes it, went down. An earlier boot would not, so b
-// really started later, with a clock that was set back.
+// hasOutlived reports whether b has stayed up long after o, which supersedes it, went down. An earlier boot would not,
+// so b really started later, with a clock that was set back.
 func (b *boot) hasOutlived(o *boot, now time.Time) bool {
-	return b.swim == swimUp && !b.suspect && o.swim != swimUp && now.Sub(b.since) > conflictAfter && now.Sub(o.since) > conflictAfter
+	return b.swim == swimUp && !b.suspect && o.swim != swimUp && now.Sub(b.since) > conflictAfter &&
+		now.Sub(o.since) > conflictAfter
 }
 
 func (b *boot) memberState() State {
@@ -275,8 +276,17 @@ func (v *view) refreshMember(name string, now time.Time) (memberChange, bool) {
 		return memberChange{name: name, deleted: true}, had
 	}
 	m := &Member{
-		Name: b.memberName(), Boot: b.bootID(), Addr: b.addr, State: b.memberState(), Since: was.Since, Degraded: v.degraded && b.wire != v.self,
-		Agreed: v.agreed, Incarnation: b.meta.incarnation, Health: b.meta.health, Revision: b.rev, Attributes: was.Attributes,
+		Name:        b.memberName(),
+		Boot:        b.bootID(),
+		Addr:        b.addr,
+		State:       b.memberState(),
+		Since:       was.Since,
+		Degraded:    v.degraded && b.wire != v.self,
+		Agreed:      v.agreed,
+		Incarnation: b.meta.incarnation,
+		Health:      b.meta.health,
+		Revision:    b.rev,
+		Attributes:  was.Attributes,
 		Unreachable: v.unreachable && b.wire == v.self,
 	}
 	if m.Boot != was.Boot || m.Revision != was.Revision {
@@ -296,7 +306,8 @@ func (v *view) refreshMember(name string, now time.Time) (memberChange, bool) {
 	if !had || m.Boot != was.Boot || m.State != was.State {
 		m.Since = now
 	} else if m.Addr == was.Addr && m.Degraded == was.Degraded && m.Stale == was.Stale && m.Revision == was.Revision &&
-		m.Agreed == was.Agreed && m.Incarnation == was.Incarnation && m.Health == was.Health && m.Unreachable == was.Unreachable {
+		m.Agreed == was.Agreed && m.Incarnation == was.Incarnation && m.Health == was.Health &&
+		m.Unreachable == was.Unreachable {
 		return memberChange{}, false
 	}
 	v.members[name] = m
@@ -366,7 +377,8 @@ func (v *view) reapExpired(now time.Time) (again []string) {
 				}
 			case b != top && b.swim != swimUp:
 				v.dropBoot(b)
-			case b != top && b.hasOutlived(top, now): // b never learned of top, or it would have claimed the name itself
+			case b != top && b.hasOutlived(top, now):
+				// b never learned of top, or it would have claimed the name itself.
 				b.meta.gen = top.meta.gen + 1
 				again = append(again, name)
 			case b == top && !b.memberState().Up() && b.swim != swimUp:
@@ -416,8 +428,8 @@ func (v *view) hashRecentIntents() (h uint64) {
 	return h
 }
 
-// encodePushPull returns our push/pull payload: all intents and, for a peer that may be new, all small attributes. Other
-// peers see from the metas which attributes they lack.
+// encodePushPull returns our push/pull payload: all intents and, for a peer that may be new, all small attributes.
+// Other peers see from the metas which attributes they lack.
 func (v *view) encodePushPull(now time.Time, isNew bool) []byte {
 	b := newPushPullState(v.self)
 	for _, o := range v.boots {
@@ -425,7 +437,9 @@ func (v *view) encodePushPull(now time.Time, isNew bool) []byte {
 			break
 		}
 		if o.intentSeq > 0 {
-			b = appendToPushPull(b, intent{o.wire, o.intentKind, o.intentSeq, now.Sub(o.intentAt), []byte(o.intentSignature)}.encodeMessage())
+			b = appendToPushPull(b, intent{
+				o.wire, o.intentKind, o.intentSeq, now.Sub(o.intentAt), []byte(o.intentSignature),
+			}.encodeMessage())
 		}
 		if isNew && o.rev > 0 && len(o.raw) <= maxGossipedAttributes && o.swim == swimUp {
 			b = appendToPushPull(b, o.attributeRecord().encodeMessage())

@@ -96,7 +96,8 @@ func randomInputs(r *rand.Rand) (said []viewInput) {
 				case 0, 1:
 					last += uint64(r.IntN(3))
 					x := nodeUpdate{
-						swim: swimState(1 + r.IntN(2)), addr: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, byte(n), byte(b), 1}), 1),
+						swim: swimState(1 + r.IntN(2)),
+						addr: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, byte(n), byte(b), 1}), 1),
 						meta: nodeMeta{gen: uint32(r.IntN(2)), rev: last, hash: hashAttributes(raw(last))},
 					}
 					if x.swim == swimUp {
@@ -109,7 +110,10 @@ func randomInputs(r *rand.Rand) (said []viewInput) {
 					rev := uint64(1 + r.IntN(5))
 					said = append(said, viewInput{wire: wire, rec: &attributeRecord{wire, rev, raw(rev)}})
 				case 3:
-					said = append(said, viewInput{wire: wire, in: &intent{wire, intentKind(r.IntN(4)), uint64(1 + r.IntN(3)), 0, nil}})
+					said = append(said, viewInput{
+						wire: wire,
+						in:   &intent{wire, intentKind(r.IntN(4)), uint64(1 + r.IntN(3)), 0, nil},
+					})
 				}
 			}
 		}
@@ -196,7 +200,8 @@ func TestView(t *testing.T) {
 					want.Since = got.Since
 				}
 				if had != has || had && !reflect.DeepEqual(*got, want) || !reflect.DeepEqual(replay[name], got) {
-					t.Fatalf("seed %d: %s is\n%+v (%v), want\n%+v (%v)\nreplay %+v", seed, name, got, had, want, has, replay[name])
+					t.Fatalf("seed %d: %s is\n%+v (%v), want\n%+v (%v)\nreplay %+v",
+						seed, name, got, had, want, has, replay[name])
 				}
 			}
 			if len(v.awaitingAttrs) != 0 {
@@ -206,8 +211,8 @@ func TestView(t *testing.T) {
 	}
 }
 
-// A member whose clock went back regains its name, even if it never learns of the boot that the others know. A previous boot
-// that memberlist has not yet declared dead does not regain it.
+// A member whose clock went back regains its name, even if it never learns of the boot that the others know. A previous
+// boot that memberlist has not yet declared dead does not regain it.
 func TestClockWentBack(t *testing.T) {
 	now := time.UnixMilli(1_000_000_000)
 	early, late := wireName("n1", newBoot(now)), wireName("n1", newBoot(now.Add(time.Hour)))
@@ -302,7 +307,8 @@ func TestWildcardOffer(t *testing.T) {
 		v.applyAttributes(attributeRecord{wire, 1, []byte(`{"offers":{"store":"` + addr + `"}}`)}, now)
 		change, _ := v.refreshMember("peer", now)
 		var fe *clusterparts.FieldError
-		if a := change.member.Attributes; a.Offers["store"].String() != addr || !errors.As(a.Validate(), &fe) || fe.Path != "Offers[store]" {
+		a := change.member.Attributes
+		if a.Offers["store"].String() != addr || !errors.As(a.Validate(), &fe) || fe.Path != "Offers[store]" {
 			t.Errorf("%s: %+v, %v", addr, a, a.Validate())
 		}
 	}

@@ -39,7 +39,11 @@ func TestWatchContract(t *testing.T) {
 					rev++
 					wire, now := wireName(key(i), boot), time.Now()
 					raw, _ := Attributes{Resources: map[string]int64{"n": int64(n)}}.encodeLimited(1000)
-					m.view.applyNodeUpdate(wire, nodeUpdate{swim: swimUp, addr: m.node.Load().advertise, meta: nodeMeta{rev: rev, hash: hashAttributes(raw)}}, now)
+					m.view.applyNodeUpdate(wire, nodeUpdate{
+						swim: swimUp,
+						addr: m.node.Load().advertise,
+						meta: nodeMeta{rev: rev, hash: hashAttributes(raw)},
+					}, now)
 					m.view.applyAttributes(attributeRecord{wire, rev, raw}, now)
 					m.publishChanges(map[string]bool{key(i): true}, now)
 				})

@@ -13,8 +13,9 @@ import (
 	"github.com/clusterparts/clusterparts/membership/internal/identity"
 )
 
-// memberlist knows a member by its wire name, name~boot, so a restart is a new node to it and never an address conflict. A
-// boot id has 16 characters: 48 bits of Unix milliseconds and 32 random bits, in an order-preserving alphabet.
+// memberlist knows a member by its wire name, name~boot, so a restart is a new node to it and never an address
+// conflict. A boot id has 16 characters: 48 bits of Unix milliseconds and 32 random bits, in an order-preserving
+// alphabet.
 const bootLen = 16
 
 var bootEncoding = base32.NewEncoding("0123456789abcdefghijklmnopqrstuv").WithPadding(base32.NoPadding)
@@ -71,8 +72,8 @@ func (m nodeMeta) encode() []byte {
 	return binary.BigEndian.AppendUint32(append(b, m.hash[:]...), m.incarnation)
 }
 
-// encodeForViewHash omits health and incarnation. They change while the network is bad, and a lost update of them does not
-// justify a push/pull.
+// encodeForViewHash omits health and incarnation. They change while the network is bad, and a lost update of them does
+// not justify a push/pull.
 func (m nodeMeta) encodeForViewHash() []byte {
 	m.health, m.incarnation = 0, 0
 	return m.encode()
@@ -105,8 +106,8 @@ func hashAttributes(b []byte) (d digest) {
 	return d
 }
 
-// Types of our gossip messages, which memberlist carries as user messages. A message is the type, a length-prefixed wire
-// name, and the fields listed here. internal/identity parses the same layout, and owns type 4.
+// Types of our gossip messages, which memberlist carries as user messages. A message is the type, a length-prefixed
+// wire name, and the fields listed here. internal/identity parses the same layout, and owns type 4.
 const (
 	msgAttributes  = 1 // revision, attributes
 	msgIntent      = 2 // kind, sequence number, age in seconds
@@ -122,7 +123,8 @@ const (
 	maxIntentAge          = 2 * 366 * 24 * time.Hour
 )
 
-// attributeRecord is one revision of a member's encoded attributes. Only that member creates it; the highest revision wins.
+// attributeRecord is one revision of a member's encoded attributes. Only that member creates it; the highest revision
+// wins.
 type attributeRecord struct {
 	wire string
 	rev  uint64
@@ -167,8 +169,9 @@ const (
 	intentLeave                    // Leave
 )
 
-// intent announces a departure, or revokes one. The higher sequence number wins, then the higher kind. An intent carries its
-// age so that all members reap it at the same time; otherwise they would keep relearning it from each other.
+// intent announces a departure, or revokes one. The higher sequence number wins, then the higher kind. An intent
+// carries its age so that all members reap it at the same time; otherwise they would keep relearning it from each
+// other.
 type intent struct {
 	wire      string
 	kind      intentKind
@@ -196,13 +199,14 @@ func (i intent) encodeMessage() []byte {
 	b := appendMessageHeader(nil, msgIntent, i.wire)
 	b = append(b, byte(i.kind))
 	b = binary.BigEndian.AppendUint64(b, i.seq)
-	return append(binary.BigEndian.AppendUint32(b, uint32(min(max(i.age/time.Second, 0), maxIntentAge/time.Second))), i.signature...)
+	return append(binary.BigEndian.AppendUint32(b, uint32(min(max(i.age/time.Second, 0), maxIntentAge/time.Second))),
+		i.signature...)
 }
 
 var errMalformedMessage = errors.New("membership: malformed message")
 
-// decodeGossipMessage returns an attributeRecord, intent, publication, verdict or coordinateReport that shares no memory
-// with b. For an unknown type it returns nil and no error.
+// decodeGossipMessage returns an attributeRecord, intent, publication, verdict or coordinateReport that shares no
+// memory with b. For an unknown type it returns nil and no error.
 func decodeGossipMessage(b []byte) (any, error) {
 	kind, wire, rest, err := splitMessageHeader(b)
 	if err != nil {
@@ -221,10 +225,16 @@ func decodeGossipMessage(b []byte) (any, error) {
 		age := min(time.Duration(binary.BigEndian.Uint32(rest[9:]))*time.Second, maxIntentAge)
 		return intent{wire, intentKind(rest[0]), binary.BigEndian.Uint64(rest[1:]), age, bytes.Clone(rest[13:])}, nil
 	case msgPublication:
-		if len(rest) < 9 || len(rest) < 9+int(rest[8]) || len(rest) > 9+MaxMessage+identity.SignatureLen || binary.BigEndian.Uint64(rest) == 0 {
+		if len(rest) < 9 || len(rest) < 9+int(rest[8]) || len(rest) > 9+MaxMessage+identity.SignatureLen ||
+			binary.BigEndian.Uint64(rest) == 0 {
 			return nil, errMalformedMessage
 		}
-		return publication{wire, binary.BigEndian.Uint64(rest), string(rest[9 : 9+int(rest[8])]), bytes.Clone(rest[9+int(rest[8]):])}, nil
+		return publication{
+			wire,
+			binary.BigEndian.Uint64(rest),
+			string(rest[9 : 9+int(rest[8])]),
+			bytes.Clone(rest[9+int(rest[8]):]),
+		}, nil
 	case msgVerdict:
 		if len(rest) < 4 {
 			return nil, errMalformedMessage
@@ -250,8 +260,8 @@ func splitMessageHeader(b []byte) (kind byte, wire string, rest []byte, err erro
 	return b[0], wire, b[2+int(b[1]):], nil
 }
 
-// pushPullVersion is the first byte of our push/pull payload. The sender's wire name and the messages follow, each with a
-// length prefix.
+// pushPullVersion is the first byte of our push/pull payload. The sender's wire name and the messages follow, each with
+// a length prefix.
 const pushPullVersion = 1
 
 func newPushPullState(sender string) []byte {

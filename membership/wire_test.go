@@ -26,7 +26,9 @@ func TestBootOrder(t *testing.T) {
 			t.Fatalf("%q splits into %q, %q, %v", wireName("a.b-c", b), name, boot, ok)
 		}
 	}
-	for _, bad := range []string{"", "a", "a~", "~" + last, "a~b~" + last, "A~" + last, "a~" + strings.ToUpper(last), "a~" + last + "0"} {
+	for _, bad := range []string{
+		"", "a", "a~", "~" + last, "a~b~" + last, "A~" + last, "a~" + strings.ToUpper(last), "a~" + last + "0",
+	} {
 		if _, _, ok := splitWireName(bad); ok && bad != "a~"+last {
 			t.Errorf("%q accepted", bad)
 		}
@@ -84,7 +86,9 @@ func FuzzState(f *testing.F) {
 			return
 		}
 		n := 0
-		if s, err := decodePushPull(append(newPushPullState(sender), again...), func(any) { n++ }); s != sender || err != nil {
+		if s, err := decodePushPull(append(newPushPullState(sender), again...), func(any) {
+			n++
+		}); s != sender || err != nil {
 			t.Errorf("again: %q %v", s, err)
 		}
 	})
@@ -126,14 +130,18 @@ func TestMemberlistMessages(t *testing.T) {
 	w := wireName("n1", testBoot)
 	var got []packet.MemberlistMessage
 	all := func(byte) bool { return true }
-	packet.ForEachMessage(packet.EncodeSuspectProbe(w, 42, "me", netip.MustParseAddrPort("10.0.0.1:7")), all, func(kind byte, m packet.MemberlistMessage) {
-		got = append(got, m)
-	})
-	if len(got) != 2 || got[0] != (packet.MemberlistMessage{Incarnation: 42, Node: w, From: "me"}) || got[1] != (packet.MemberlistMessage{Node: w}) {
+	packet.ForEachMessage(packet.EncodeSuspectProbe(w, 42, "me", netip.MustParseAddrPort("10.0.0.1:7")), all,
+		func(kind byte, m packet.MemberlistMessage) {
+			got = append(got, m)
+		})
+	if len(got) != 2 || got[0] != (packet.MemberlistMessage{Incarnation: 42, Node: w, From: "me"}) ||
+		got[1] != (packet.MemberlistMessage{Node: w}) {
 		t.Errorf("%+v", got)
 	}
 	got = nil
-	packet.ForEachMessage(packet.EncodeAck(77), all, func(kind byte, m packet.MemberlistMessage) { got = append(got, m) })
+	packet.ForEachMessage(packet.EncodeAck(77), all, func(kind byte, m packet.MemberlistMessage) {
+		got = append(got, m)
+	})
 	if len(got) != 1 || got[0].SeqNo != 77 {
 		t.Errorf("%+v", got)
 	}

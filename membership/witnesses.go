@@ -15,11 +15,12 @@ import (
 )
 
 // memberlist shortens a suspicion as other members confirm it. It expects confirmations from the dead too, and a member
-// confirms only when its round of probes comes to the suspect. The code here asks for them at once, and ends the suspicion
-// when all who can confirm it have done so.
+// confirms only when its round of probes comes to the suspect. The code here asks for them at once, and ends the
+// suspicion when all who can confirm it have done so.
 
 const (
-	rollCallSize = 10          // up to this many members, each probes all others; of more, about this many probe a suspect
+	// up to this many members, each probes all others; of more, about this many probe a suspect.
+	rollCallSize = 10
 	rollCallSeq  = 1 << 31     // the first sequence number of a roll call's pings; memberlist counts from 1
 	verdictTTL   = time.Minute // how long a failure is passed on in push/pulls
 )
@@ -54,7 +55,8 @@ func (s *settings) shortestSuspicion(n int) time.Duration {
 // accusationOf returns nil if the boot is down, or has refuted that incarnation. in.mu must be held.
 func (in *inbox) accusationOf(wire string, incarnation uint32) *accusation {
 	a := in.accusations[wire]
-	if _, up := in.up[wire]; !up || incarnation < in.suspicions[wire].incarnation || a != nil && incarnation < a.incarnation {
+	_, up := in.up[wire]
+	if !up || incarnation < in.suspicions[wire].incarnation || a != nil && incarnation < a.incarnation {
 		return nil
 	}
 	if a == nil || a.incarnation < incarnation {
@@ -68,13 +70,14 @@ func (in *inbox) noteAccuser(wire string, incarnation uint32, from string) {
 	const maxAccusers = 8
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if a := in.accusationOf(wire, incarnation); a != nil && len(a.accusers) < maxAccusers && !slices.Contains(a.accusers, from) {
+	a := in.accusationOf(wire, incarnation)
+	if a != nil && len(a.accusers) < maxAccusers && !slices.Contains(a.accusers, from) {
 		a.accusers = append(a.accusers, from)
 	}
 }
 
-// noteFailure keeps the verdict on a suspect that goes down, unless no ack has come for half of the suspicion: a member that
-// hears nobody is no judge for others. in.mu must be held.
+// noteFailure keeps the verdict on a suspect that goes down, unless no ack has come for half of the suspicion: a member
+// that hears nobody is no judge for others. in.mu must be held.
 func (in *inbox) noteFailure(wire string) {
 	if s := in.suspicions[wire]; s.suspect && time.Since(in.ackedAt) < (time.Since(in.createdAt)-s.since)/2 {
 		in.verdicts[wire] = verdict{wire, s.incarnation, time.Now()}
@@ -82,8 +85,8 @@ func (in *inbox) noteFailure(wire string) {
 	delete(in.accusations, wire)
 }
 
-// reviewSuspects returns the suspects whose time is over, and those that have had a probe interval to refute and are due for
-// a roll call.
+// reviewSuspects returns the suspects whose time is over, and those that have had a probe interval to refute and are
+// due for a roll call.
 func (in *inbox) reviewSuspects(cfg *settings) (failed []verdict, due []string) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -133,8 +136,8 @@ func (m *Members) judgeSuspects() {
 	m.wg.Go(func() { m.callRoll(node, everybody) })
 }
 
-// callRoll probes the members of the roll for two probe intervals, in the second also over TCP, and accuses those that stay
-// silent. Unless it has asked everybody, it does so only while this member gets acks from others.
+// callRoll probes the members of the roll for two probe intervals, in the second also over TCP, and accuses those that
+// stay silent. Unless it has asked everybody, it does so only while this member gets acks from others.
 func (m *Members) callRoll(node *swimNode, everybody bool) {
 	in := node.inbox
 	ctx, cancel := context.WithCancel(m.ctx)
@@ -146,11 +149,13 @@ func (m *Members) callRoll(node *swimNode, everybody bool) {
 		silent := maps.Clone(in.roll)
 		in.mu.Unlock()
 		for seq, e := range silent {
-			_, _ = node.WriteTo(packet.EncodePing(seq, e.wire, in.self, node.advertise), e.addr.String()) // an error is as good as a loss
+			// An error is as good as a loss.
+			_, _ = node.WriteTo(packet.EncodePing(seq, e.wire, in.self, node.advertise), e.addr.String())
 			if round == 2 {
 				calls.Go(func() {
 					found, err := m.callMember(ctx, "", e.addr, rpcRequest{method: methodGetName, wire: in.self})
-					if err == nil && string(found) == e.wire || errors.Is(err, ErrUnanswered) { // an older member lacks the method
+					if err == nil && string(found) == e.wire || errors.Is(err, ErrUnanswered) {
+						// An older member lacks the method.
 						in.markPresent(seq)
 					}
 				})
@@ -167,8 +172,8 @@ func (m *Members) callRoll(node *swimNode, everybody bool) {
 	}
 }
 
-// accuse gives memberlist a suspect or dead message of ours. In a small cluster it also sends it to each member that is not
-// suspected: gossip is spent on the dead as well, and memberlist's queue may lose one of several messages.
+// accuse gives memberlist a suspect or dead message of ours. In a small cluster it also sends it to each member that is
+// not suspected: gossip is spent on the dead as well, and memberlist's queue may lose one of several messages.
 func (m *Members) accuse(node *swimNode, kind byte, wire string, incarnation uint32) {
 	p := packet.EncodeAccusation(kind, wire, incarnation, node.inbox.self)
 	var others []netip.AddrPort
@@ -211,6 +216,8 @@ func (in *inbox) endRollCall(accuse bool) (silent map[uint32]rollEntry) {
 
 // pruneEvidence drops accusations that were refuted, and old verdicts. in.mu must be held.
 func (in *inbox) pruneEvidence() {
-	maps.DeleteFunc(in.accusations, func(wire string, a *accusation) bool { return a.incarnation < in.suspicions[wire].incarnation })
+	maps.DeleteFunc(in.accusations, func(wire string, a *accusation) bool {
+		return a.incarnation < in.suspicions[wire].incarnation
+	})
 	maps.DeleteFunc(in.verdicts, func(_ string, v verdict) bool { return time.Since(v.at) > verdictTTL })
 }

@@ -36,7 +36,9 @@ func (c *cluster) firstSuspicion(victims []*node, after time.Duration) time.Dura
 // The formula of docs/guarantees/membership.md, from the first suspicion on. The wait before it is random.
 func TestCrashTimeFormula(t *testing.T) {
 	const interval, gossip = 500 * time.Millisecond, 100 * time.Millisecond
-	cases := []struct{ members, restarts, crashes int }{{2, 0, 1}, {3, 0, 1}, {3, 1, 1}, {4, 0, 3}, {5, 0, 3}, {6, 0, 2}, {10, 0, 7}}
+	cases := []struct{ members, restarts, crashes int }{
+		{2, 0, 1}, {3, 0, 1}, {3, 1, 1}, {4, 0, 3}, {5, 0, 3}, {6, 0, 2}, {10, 0, 7},
+	}
 	if scale.Factor() >= 1 {
 		cases = append(cases, struct{ members, restarts, crashes int }{100, 0, 1})
 	}
@@ -71,7 +73,8 @@ func TestCrashTimeFormula(t *testing.T) {
 						c.within(20*time.Second, "failed", c.allSee(n.name, membership.Failed))
 					}
 					if took := c.now() - c.firstSuspicion(victims, began); took > limit {
-						t.Errorf("%v from the first suspicion until all show the failures, want at most %v\n%s", took, limit, c.dump())
+						t.Errorf("%v from the first suspicion until all show the failures, want at most %v\n%s",
+							took, limit, c.dump())
 					}
 				})
 			})
@@ -120,7 +123,9 @@ func TestRepairCarriesFailure(t *testing.T) {
 				deaf.about.Store(&victim.name)
 				c.net.Partition([]string{victim.host})
 				victim.crash()
-				c.until(10*time.Second, "failed elsewhere", func() bool { return c.nodes[0].state(victim.name) == membership.Failed })
+				c.until(10*time.Second, "failed elsewhere", func() bool {
+					return c.nodes[0].state(victim.name) == membership.Failed
+				})
 				c.within(6*time.Second, "failed", c.allSee(victim.name, membership.Failed))
 			})
 		}

@@ -54,7 +54,9 @@ func BenchmarkKernelConnect(b *testing.B) {
 					p := sitePod(i, fmt.Sprint("s", i))
 					p.Namespace = "n1x"
 					p.Addrs = p.Addrs[:1]
-					w.Pods = slices.DeleteFunc(w.Pods, func(q clusterparts.Pod) bool { return q.Addrs[0] == p.Addrs[0] })
+					w.Pods = slices.DeleteFunc(w.Pods, func(q clusterparts.Pod) bool {
+						return q.Addrs[0] == p.Addrs[0]
+					})
 					w.Pods = append(w.Pods, p)
 				}
 				own := onlyFrom(b, "s0", "s1")

@@ -14,7 +14,10 @@ import (
 func bigWorld(t testing.TB, pods, policies int) (World, Objects) {
 	var w World
 	for i := range 100 {
-		w.Namespaces = append(w.Namespaces, clusterparts.Namespace{Name: fmt.Sprint("n", i), Labels: clusterparts.Labels{"team": fmt.Sprint(i % 10)}})
+		w.Namespaces = append(w.Namespaces, clusterparts.Namespace{
+			Name:   fmt.Sprint("n", i),
+			Labels: clusterparts.Labels{"team": fmt.Sprint(i % 10)},
+		})
 	}
 	for i := range pods {
 		w.Pods = append(w.Pods, bigPod(i))
@@ -27,12 +30,20 @@ func bigWorld(t testing.TB, pods, policies int) (World, Objects) {
 }
 
 func bigPod(i int) clusterparts.Pod {
-	return clusterparts.Pod{Namespace: fmt.Sprint("n", i%100), Name: fmt.Sprint("p", i), Labels: clusterparts.Labels{"app": fmt.Sprint("a", i/100%100), "pod": fmt.Sprint(i)},
-		Addrs: []netip.Addr{netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)})}}
+	return clusterparts.Pod{
+		Namespace: fmt.Sprint("n", i%100),
+		Name:      fmt.Sprint("p", i),
+		Labels:    clusterparts.Labels{"app": fmt.Sprint("a", i/100%100), "pod": fmt.Sprint(i)},
+		Addrs:     []netip.Addr{netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)})},
+	}
 }
 
 func bigPolicy(t testing.TB, i int) NetworkPolicy {
-	p := NetworkPolicy{Namespace: fmt.Sprint("n", i%100), Name: fmt.Sprint("policy", i), PodSelector: mustSelector(t, fmt.Sprint("app=a", i/100))}
+	p := NetworkPolicy{
+		Namespace:   fmt.Sprint("n", i%100),
+		Name:        fmt.Sprint("policy", i),
+		PodSelector: mustSelector(t, fmt.Sprint("app=a", i/100)),
+	}
 	r := Rule{Ports: []Port{{Port: 80}, {Port: 443}}}
 	for k := range 10 {
 		r.Peers = append(r.Peers, Peer{Pods: mustSelector(t, fmt.Sprint("app=a", (i/100+k)%100))})
@@ -64,7 +75,10 @@ func BenchmarkAllowed(b *testing.B) {
 	i := 0
 	for b.Loop() {
 		i = (i + 7919) % 10000
-		p.Allowed(Flow{Src: netip.AddrPortFrom(w.Pods[i].Addrs[0], 1), Dst: netip.AddrPortFrom(w.Pods[(i+100*(i%7))%10000].Addrs[0], 80)})
+		p.Allowed(Flow{
+			Src: netip.AddrPortFrom(w.Pods[i].Addrs[0], 1),
+			Dst: netip.AddrPortFrom(w.Pods[(i+100*(i%7))%10000].Addrs[0], 80),
+		})
 	}
 }
 
@@ -104,7 +118,10 @@ func BenchmarkAllowedFew(b *testing.B) {
 	i := 0
 	for b.Loop() {
 		i = (i + 79) % 100
-		p.Allowed(Flow{Src: netip.AddrPortFrom(w.Pods[i].Addrs[0], 1), Dst: netip.AddrPortFrom(w.Pods[(i+i%7)%100].Addrs[0], 80)})
+		p.Allowed(Flow{
+			Src: netip.AddrPortFrom(w.Pods[i].Addrs[0], 1),
+			Dst: netip.AddrPortFrom(w.Pods[(i+i%7)%100].Addrs[0], 80),
+		})
 	}
 }
 
@@ -138,7 +155,10 @@ func BenchmarkDiff(b *testing.B) {
 	all := slices.Clone(o.Policies)
 	for i := range all {
 		all[i].Ingress = []Rule{{Peers: all[i].Ingress[0].Peers[1:], Ports: []Port{{Port: 80}, {Port: 8443}}}}
-		all[i].Types, all[i].Egress = []Direction{Ingress, Egress}, []Rule{{Ports: []Port{{Port: 53, Protocol: clusterparts.UDP}}}, {Peers: all[i].Ingress[0].Peers}}
+		all[i].Types, all[i].Egress = []Direction{Ingress, Egress}, []Rule{
+			{Ports: []Port{{Port: 53, Protocol: clusterparts.UDP}}},
+			{Peers: all[i].Ingress[0].Peers},
+		}
 	}
 	for _, c := range []struct {
 		what     string

@@ -7,8 +7,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
-// blockMap maps an address to the CIDR blocks that contain it, by splitting the address space at every block boundary. It is
-// immutable; nil is empty.
+// blockMap maps an address to the CIDR blocks that contain it, by splitting the address space at every block boundary.
+// It is immutable; nil is empty.
 type blockMap struct {
 	v4, v6 []addressSpan
 }
@@ -44,8 +44,8 @@ func (o *blockMap) identityOf(a netip.Addr) *identity {
 	return spans[lo-1].ident
 }
 
-// buildBlockMap sweeps over the boundaries of all blocks in use, tracking the blocks that cover the current address. Each
-// step is linear in their number.
+// buildBlockMap sweeps over the boundaries of all blocks in use, tracking the blocks that cover the current address.
+// Each step is linear in their number.
 func buildBlockMap(b *snapshotBuilder) *blockMap {
 	type edge struct {
 		at    netip.Addr
@@ -73,7 +73,8 @@ func buildBlockMap(b *snapshotBuilder) *blockMap {
 	var in []contentID // those with depth 1, sorted
 	var o blockMap
 	for i, e := range edges {
-		if i > 0 && e.at.BitLen() != edges[i-1].at.BitLen() { // IPv6 begins; blocks that reach the last IPv4 address have no closing edge
+		if i > 0 && e.at.BitLen() != edges[i-1].at.BitLen() {
+			// IPv6 begins; blocks that reach the last IPv4 address have no closing edge.
 			clear(depth)
 			in = nil
 		}

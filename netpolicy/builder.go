@@ -21,7 +21,8 @@ type pendingChanges struct {
 }
 
 func (w *pendingChanges) nothingPending() bool {
-	return len(w.pods) == 0 && len(w.addedGroups) == 0 && len(w.removedGroups) == 0 && len(w.subjects) == 0 && len(w.addrs) == 0 && !w.portNames && !w.blocks && !w.hostGroups
+	return len(w.pods) == 0 && len(w.addedGroups) == 0 && len(w.removedGroups) == 0 && len(w.subjects) == 0 &&
+		len(w.addrs) == 0 && !w.portNames && !w.blocks && !w.hostGroups
 }
 
 func (w *pendingChanges) markPod(key string, exists bool) {
@@ -159,9 +160,10 @@ func (b *snapshotBuilder) applyPendingChanges() {
 	if w.portNames || w.blocks {
 		for _, sp := range b.namespaces.All() {
 			add(sp, func(p *podInfo) bool {
-				return w.portNames && len(p.ports) > 0 || w.blocks && slices.ContainsFunc(p.pod.Addrs, func(a netip.Addr) bool {
-					return old.identityOf(canonicalAddr(a)) != b.blocks.identityOf(canonicalAddr(a))
-				})
+				return w.portNames && len(p.ports) > 0 ||
+					w.blocks && slices.ContainsFunc(p.pod.Addrs, func(a netip.Addr) bool {
+						return old.identityOf(canonicalAddr(a)) != b.blocks.identityOf(canonicalAddr(a))
+					})
 			})
 		}
 	}

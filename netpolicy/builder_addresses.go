@@ -45,8 +45,8 @@ func (b *snapshotBuilder) releaseAddresses(p *podInfo, keep []netip.Addr) {
 	}
 }
 
-// pickAddressOwner prefers the pod pinned last, then one that is not terminating, then the first by key. The result does not
-// depend on the order in which the pods were put.
+// pickAddressOwner prefers the pod pinned last, then one that is not terminating, then the first by key. The result
+// does not depend on the order in which the pods were put.
 func (b *snapshotBuilder) pickAddressOwner(claimants []string) *podInfo {
 	var best *podInfo
 	for _, k := range claimants {

@@ -49,11 +49,12 @@ func (b *snapshotBuilder) setDomainAddr(domain string, a netip.Addr, is bool) {
 }
 
 // rebaseDomains carries the domain names of s over to another base, in time proportional to the difference between the
-// bases. The snapshot s must derive from the base from by setDomainAddr alone. It returns false if the difference affects
-// the addresses of domain names; the caller then adds all names again.
+// bases. The snapshot s must derive from the base from by setDomainAddr alone. It returns false if the difference
+// affects the addresses of domain names; the caller then adds all names again.
 func (s snapshot) rebaseDomains(from, to snapshot) (snapshot, bool) {
 	switch {
-	case from.hostGroups != to.hostGroups || from.blocks != to.blocks || from.nodesByAddr != to.nodesByAddr || from.domainsByAddr != to.domainsByAddr:
+	case from.hostGroups != to.hostGroups || from.blocks != to.blocks || from.nodesByAddr != to.nodesByAddr ||
+		from.domainsByAddr != to.domainsByAddr:
 		return s, false
 	case s == from:
 		return to, true
@@ -69,21 +70,22 @@ func (s snapshot) rebaseDomains(from, to snapshot) (snapshot, bool) {
 			next.addrs.Delete(e, a)
 		}
 	})
-	from.idents.Diff(&to.idents, func(n contentID, was refCounted[*identity], had bool, now refCounted[*identity], has bool) {
-		have, exists := s.idents.Get(n)
-		if had && has && !was.v.equal(now.v) || has && exists && !have.v.equal(now.v) { // hash collision
-			good = false
-		}
-		if has {
-			have.v = now.v
-		}
-		have.refs += now.refs - was.refs
-		if have.refs > 0 {
-			next.idents.Set(e, n, have)
-		} else {
-			next.idents.Delete(e, n)
-		}
-	})
+	from.idents.Diff(&to.idents,
+		func(n contentID, was refCounted[*identity], had bool, now refCounted[*identity], has bool) {
+			have, exists := s.idents.Get(n)
+			if had && has && !was.v.equal(now.v) || has && exists && !have.v.equal(now.v) { // hash collision
+				good = false
+			}
+			if has {
+				have.v = now.v
+			}
+			have.refs += now.refs - was.refs
+			if have.refs > 0 {
+				next.idents.Set(e, n, have)
+			} else {
+				next.idents.Delete(e, n)
+			}
+		})
 	return next, good
 }
 
@@ -125,7 +127,9 @@ func (s *snapshot) hostGroupsOf(a netip.Addr) (groups []contentID) {
 		if g.nodes != nil && slices.ContainsFunc(nodes, func(node string) bool {
 			n, _ := s.nodes.Get(stringKey(node))
 			return g.nodes.Matches(n.Labels)
-		}) || g.domain != "" && slices.ContainsFunc(names, func(domain string) bool { return domainMatches(g.domain, domain) }) {
+		}) || g.domain != "" && slices.ContainsFunc(names, func(domain string) bool {
+			return domainMatches(g.domain, domain)
+		}) {
 			groups = append(groups, n)
 		}
 	}

@@ -12,8 +12,8 @@ import (
 // putPod stores a pod, and reports whether that changed anything.
 func (b *snapshotBuilder) putPod(p clusterparts.Pod) bool { return b.putPinnedPod(p, 0) }
 
-// putPinnedPod is putPod for a pod that is known to own its addresses. The claimant with the highest pinOrder wins; unpinned
-// pods have 0.
+// putPinnedPod is putPod for a pod that is known to own its addresses. The claimant with the highest pinOrder wins;
+// unpinned pods have 0.
 func (b *snapshotBuilder) putPinnedPod(p clusterparts.Pod, pinOrder int) bool {
 	key := p.Key()
 	if old, ok := b.inputPod(key); ok && old.pinOrder == pinOrder && samePod(&old.pod, &p) {
@@ -39,8 +39,10 @@ func (b *snapshotBuilder) deletePod(key string) bool {
 
 // samePod reports whether p and q are equal in all fields that matter to policies.
 func samePod(p, q *clusterparts.Pod) bool {
-	return p.Node == q.Node && p.HostNetwork == q.HostNetwork && p.Terminating == q.Terminating && p.Finished == q.Finished &&
-		maps.Equal(p.Labels, q.Labels) && slices.Equal(p.Addrs, q.Addrs) && slices.Equal(p.Ports, q.Ports) && slices.Equal(p.Unread, q.Unread)
+	return p.Node == q.Node && p.HostNetwork == q.HostNetwork && p.Terminating == q.Terminating &&
+		p.Finished == q.Finished &&
+		maps.Equal(p.Labels, q.Labels) && slices.Equal(p.Addrs, q.Addrs) && slices.Equal(p.Ports, q.Ports) &&
+		slices.Equal(p.Unread, q.Unread)
 }
 
 func namedPortsOf(p clusterparts.Pod) []namedPort {
@@ -97,8 +99,8 @@ func (b *snapshotBuilder) recomputePod(key string, matched matchedGroups) {
 	}
 }
 
-// matchedGroups remembers, during one batch of changes, the groups of pods by a hash of their namespace and labels. The replicas
-// of a workload are thus matched once, and share the result.
+// matchedGroups remembers, during one batch of changes, the groups of pods by a hash of their namespace and labels. The
+// replicas of a workload are thus matched once, and share the result.
 type matchedGroups map[uint64]groupMatch
 
 type groupMatch struct {
@@ -108,7 +110,9 @@ type groupMatch struct {
 }
 
 // matchGroups returns the sorted groups of a pod in sp. The result must not be modified.
-func (b *snapshotBuilder) matchGroups(sp *namespaceInfo, labels clusterparts.Labels, matched matchedGroups) (groups []contentID) {
+func (b *snapshotBuilder) matchGroups(
+	sp *namespaceInfo, labels clusterparts.Labels, matched matchedGroups,
+) (groups []contentID) {
 	hash := stringKey(sp.name).Hash()
 	for k, v := range labels {
 		hash += splitMix64(3*stringKey(k).Hash() + stringKey(v).Hash())
@@ -160,7 +164,8 @@ func (b *snapshotBuilder) classifyPod(sp *namespaceInfo, p *podInfo) {
 	}
 }
 
-// internClass takes a reference to the class of p under these policies, and updates the class to their current versions.
+// internClass takes a reference to the class of p under these policies, and updates the class to their current
+// versions.
 func (b *snapshotBuilder) internClass(d directionIndex, t tierIndex, policies []*compiledPolicy, p *podInfo) contentID {
 	if len(policies) == 0 {
 		return 0

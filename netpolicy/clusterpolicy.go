@@ -33,10 +33,10 @@ const (
 	Pass   Action = "Pass" // the next tier decides
 )
 
-// ClusterPolicy is a ClusterNetworkPolicy of policy.networking.k8s.io/v1alpha2: rules set by a cluster's administrator. The
-// first rule that matches a flow decides. A flow that no rule matches goes on to the next tier, so a policy without rules
-// has no effect. Policies of equal tier and priority are ordered by name. Its JSON form is that of Kubernetes. Do not modify
-// it after passing it to this package.
+// ClusterPolicy is a ClusterNetworkPolicy of policy.networking.k8s.io/v1alpha2: rules set by a cluster's administrator.
+// The first rule that matches a flow decides. A flow that no rule matches goes on to the next tier, so a policy without
+// rules has no effect. Policies of equal tier and priority are ordered by name. Its JSON form is that of Kubernetes. Do
+// not modify it after passing it to this package.
 type ClusterPolicy struct {
 	Name        string
 	Labels      clusterparts.Labels
@@ -57,25 +57,27 @@ type ClusterRule struct {
 	Ports  []Port        // 1 to 25; nil: every port of every protocol, ICMP too
 	Limit  uint32        // only with Accept: new connections per second, as in Rule; the excess is dropped
 
-	// A Port here is a number, a range of at least two ports (1 to 65535 covers a whole protocol), or only a Name, which
-	// matches whatever protocol the pod declares for it. Named ports cannot be combined with peers other than pods.
+	// A Port here is a number, a range of at least two ports (1 to 65535 covers a whole protocol), or only a Name,
+	// which matches whatever protocol the pod declares for it. Named ports cannot be combined with peers other than
+	// pods.
 }
 
-// ClusterPeer selects the other end of a flow: pods by label or, in egress rules only, nodes, networks or domain names. Its
-// pod selectors never match host-network pods.
+// ClusterPeer selects the other end of a flow: pods by label or, in egress rules only, nodes, networks or domain names.
+// Its pod selectors never match host-network pods.
 type ClusterPeer struct {
-	Namespaces  *clusterparts.Selector // pods of these namespaces; empty: of all
-	Pods        *clusterparts.Selector // restricts Namespaces to these pods; nil: all
-	Nodes       *clusterparts.Selector // addresses of nodes; empty: of all
-	Networks    []netip.Prefix         // 1 to 25; they also match addresses of pods and nodes
-	DomainNames []string               // 1 to 25, in lower case: a.example, or *.a.example for subdomains; only with Accept
+	Namespaces *clusterparts.Selector // pods of these namespaces; empty: of all
+	Pods       *clusterparts.Selector // restricts Namespaces to these pods; nil: all
+	Nodes      *clusterparts.Selector // addresses of nodes; empty: of all
+	Networks   []netip.Prefix         // 1 to 25; they also match addresses of pods and nodes
+	// 1 to 25, in lower case: a.example, or *.a.example for subdomains; only with Accept.
+	DomainNames []string
 }
 
 // Key returns the name.
 func (p ClusterPolicy) Key() string { return p.Name }
 
-// Validate returns all invalid fields of p as joined *clusterparts.FieldError values with Kubernetes' field paths, or nil. It
-// applies the rules of the API's experimental channel, and allows domain names only with Accept.
+// Validate returns all invalid fields of p as joined *clusterparts.FieldError values with Kubernetes' field paths, or
+// nil. It applies the rules of the API's experimental channel, and allows domain names only with Accept.
 func (p ClusterPolicy) Validate() error {
 	f := newValidator(kindClusterPolicy + " " + p.Name)
 	p.validate(f)
@@ -89,7 +91,8 @@ func (p *ClusterPolicy) rulesFor(d Direction) []ClusterRule {
 	return p.Egress
 }
 
-// hasValidScope reports whether the name, tier and subject of p are valid, so that it can be enforced despite other faults.
+// hasValidScope reports whether the name, tier and subject of p are valid, so that it can be enforced despite other
+// faults.
 func (p *ClusterPolicy) hasValidScope() bool {
 	f := newValidator("")
 	p.Subject.validate(f, "", Ingress)
@@ -135,21 +138,29 @@ func (r *ClusterRule) validate(f *validator, path, peers string, d Direction) {
 		q.validate(f, at, d)
 		others = others || q.Nodes != nil || q.Networks != nil || q.DomainNames != nil
 		if q.DomainNames != nil && r.Action != Accept {
-			f.addFault(at+".domainNames", "only allowed with Accept: a name's addresses are unknown until it is resolved")
+			f.addFault(at+".domainNames",
+				"only allowed with Accept: a name's addresses are unknown until it is resolved")
 		}
 	}
 	for i, q := range r.Ports {
 		q.validateClusterPort(f, fmt.Sprintf("%s.protocols[%d]", path, i))
 	}
 	if others && slices.ContainsFunc(r.Ports, func(q Port) bool { return q.Name != "" }) {
-		f.addFault(path, "destinationNamedPort cannot be combined with nodes, networks or domainNames, which have no named ports")
+		f.addFault(path,
+			"destinationNamedPort cannot be combined with nodes, networks or domainNames, which have no named ports")
 	}
 }
 
 var clusterPeerFields = [...]string{"namespaces", "pods", "nodes", "networks", "domainNames"}
 
 func (q *ClusterPeer) validate(f *validator, path string, d Direction) {
-	has := [...]bool{q.Namespaces != nil && q.Pods == nil, q.Pods != nil, q.Nodes != nil, q.Networks != nil, q.DomainNames != nil}
+	has := [...]bool{
+		q.Namespaces != nil && q.Pods == nil,
+		q.Pods != nil,
+		q.Nodes != nil,
+		q.Networks != nil,
+		q.DomainNames != nil,
+	}
 	f.requireOneOf(path, clusterPeerFields[:], has[:])
 	if q.Pods != nil && q.Namespaces == nil {
 		f.addFault(path+".pods.namespaceSelector", "nil selects nothing; an empty selector selects every namespace")

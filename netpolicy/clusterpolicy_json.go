@@ -74,9 +74,9 @@ type rangeJSON struct {
 	End   int32 `json:"end"`
 }
 
-// UnmarshalJSON reads a ClusterNetworkPolicy as Decode does, except that apiVersion and kind may both be omitted. After an
-// error, p holds the readable parts, and its invalid rules have no peers. If p is passed to [Tracker.SetClusterPolicy]
-// anyway, those rules fail closed.
+// UnmarshalJSON reads a ClusterNetworkPolicy as Decode does, except that apiVersion and kind may both be omitted. After
+// an error, p holds the readable parts, and its invalid rules have no peers. If p is passed to
+// [Tracker.SetClusterPolicy] anyway, those rules fail closed.
 func (p *ClusterPolicy) UnmarshalJSON(data []byte) error {
 	return unmarshalPolicy(p, data, clusterAPIVersion, kindClusterPolicy, decodeClusterPolicy)
 }
@@ -85,7 +85,12 @@ func (p *ClusterPolicy) UnmarshalJSON(data []byte) error {
 func decodeClusterPolicy(data []byte, t manifest.TypeMeta, unnamed string, old bool) (ClusterPolicy, error) {
 	var j clusterPolicyJSON
 	shape := manifest.Decode(data, &j)
-	p := ClusterPolicy{Name: j.Metadata.Name, Labels: j.Metadata.Labels, Annotations: j.Metadata.Annotations, Tier: j.Spec.Tier}
+	p := ClusterPolicy{
+		Name:        j.Metadata.Name,
+		Labels:      j.Metadata.Labels,
+		Annotations: j.Metadata.Annotations,
+		Tier:        j.Spec.Tier,
+	}
 	f := newValidator(kindClusterPolicy + " " + p.Name)
 	f.legacy = old
 	if p.Name == "" {
@@ -103,7 +108,9 @@ func decodeClusterPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 		f.addFault("spec.priority", "is missing")
 	}
 	p.Subject = f.decodeClusterPeer("spec.subject", j.Spec.Subject)
-	p.Ingress = convertList("spec.ingress", j.Spec.Ingress, func(at string, r clusterRuleJSON) ClusterRule { return f.decodeClusterRule(at, "from", r) })
+	p.Ingress = convertList("spec.ingress", j.Spec.Ingress, func(at string, r clusterRuleJSON) ClusterRule {
+		return f.decodeClusterRule(at, "from", r)
+	})
 	p.Egress = convertList("spec.egress", j.Spec.Egress, func(at string, r clusterEgressJSON) ClusterRule {
 		return f.decodeClusterRule(at, "to", clusterRuleJSON(r))
 	})
@@ -169,12 +176,16 @@ func (f *validator) decodeClusterPeer(path string, j clusterPeerJSON) ClusterPee
 		}
 		return n.Masked()
 	})
-	p.DomainNames = convertList("", j.DomainNames, func(_, s string) string { return strings.ToLower(strings.TrimSuffix(s, ".")) })
+	p.DomainNames = convertList("", j.DomainNames, func(_, s string) string {
+		return strings.ToLower(strings.TrimSuffix(s, "."))
+	})
 	return p
 }
 
 func (f *validator) decodeClusterPort(path string, j clusterPortJSON) Port {
-	f.requireOneOf(path, []string{"tcp", "udp", "sctp", "destinationNamedPort"}, []bool{j.TCP != nil, j.UDP != nil, j.SCTP != nil, j.Name != nil})
+	f.requireOneOf(path, []string{"tcp", "udp", "sctp", "destinationNamedPort"}, []bool{
+		j.TCP != nil, j.UDP != nil, j.SCTP != nil, j.Name != nil,
+	})
 	var p Port
 	if j.Name != nil {
 		p.Name = *j.Name
@@ -196,7 +207,8 @@ func (f *validator) decodeClusterPort(path string, j clusterPortJSON) Port {
 			p.Port = f.decodePortNumber(at+".number", *d.Number)
 		}
 		if d.Range != nil {
-			p.Port, p.EndPort = f.decodePortNumber(at+".range.start", d.Range.Start), f.decodePortNumber(at+".range.end", d.Range.End)
+			p.Port = f.decodePortNumber(at+".range.start", d.Range.Start)
+			p.EndPort = f.decodePortNumber(at+".range.end", d.Range.End)
 		}
 	}
 	return p
@@ -206,8 +218,12 @@ func (f *validator) decodeClusterPort(path string, j clusterPortJSON) Port {
 func (p ClusterPolicy) MarshalJSON() ([]byte, error) {
 	j := clusterPolicyJSON{
 		TypeMeta: manifest.TypeMeta{APIVersion: clusterAPIVersion, Kind: kindClusterPolicy},
-		Metadata: manifest.Meta{Name: p.Name, Labels: p.Labels, Annotations: encodeLimits(p.Annotations, p.limitFields())},
-		Spec:     clusterSpecJSON{Tier: p.Tier, Priority: &p.Priority, Subject: p.Subject.toJSON()},
+		Metadata: manifest.Meta{
+			Name:        p.Name,
+			Labels:      p.Labels,
+			Annotations: encodeLimits(p.Annotations, p.limitFields()),
+		},
+		Spec: clusterSpecJSON{Tier: p.Tier, Priority: &p.Priority, Subject: p.Subject.toJSON()},
 	}
 	for _, r := range p.Ingress {
 		j.Spec.Ingress = append(j.Spec.Ingress, r.toJSON())

@@ -78,42 +78,81 @@ var clusterTable = []struct{ name, doc, paths string }{
 	{"a peer of two", clusterOut(`"to":[{"namespaces":{},"nodes":{}}]`), "spec.egress[0].to[0]"},
 	{"a peer of two, one unreadable", clusterOut(`"to":[{"namespaces":5,"nodes":{}}]`), "spec.egress[0].to[0] spec.egress[0].to[0].namespaces"},
 	{"a peer of another version", clusterOut(`"to":[{"services":{}}]`), "spec.egress[0].to[0] spec.egress[0].to[0].services"},
-	{"ingress from nodes, networks, names", clusterIn(`"from":[{"nodes":{}},{"networks":["10.0.0.0/8"]},{"domainNames":["a.example"]}]`),
-		"spec.ingress[0].from[0].nodes spec.ingress[0].from[1].networks spec.ingress[0].from[2].domainNames spec.ingress[0].from[2].domainNames"},
+	{
+		"ingress from nodes, networks, names",
+		clusterIn(`"from":[{"nodes":{}},{"networks":["10.0.0.0/8"]},{"domainNames":["a.example"]}]`),
+		"spec.ingress[0].from[0].nodes spec.ingress[0].from[1].networks spec.ingress[0].from[2].domainNames spec.ingress[0].from[2].domainNames",
+	},
 	{"egress to each", clusterOut(`"to":[{"nodes":{}},{"networks":["10.0.0.0/8","fd00::/8"]},{"domainNames":["a.example"]},{"namespaces":{}},{"pods":{"podSelector":{}}}]`), ""},
 
-	{"networks", clusterOut(`"to":[{"networks":["10.0.0.0","010.0.0.0/8","::ffff:10.0.0.0/104","10.0.0.0/8","10.0.0.0/8","x",5]}]`),
-		"spec.egress[0].to[0].networks[0] spec.egress[0].to[0].networks[1] spec.egress[0].to[0].networks[2] spec.egress[0].to[0].networks[4] spec.egress[0].to[0].networks[5] spec.egress[0].to[0].networks[6]"},
+	{
+		"networks",
+		clusterOut(
+			`"to":[{"networks":["10.0.0.0","010.0.0.0/8","::ffff:10.0.0.0/104","10.0.0.0/8","10.0.0.0/8","x",5]}]`,
+		),
+		"spec.egress[0].to[0].networks[0] spec.egress[0].to[0].networks[1] spec.egress[0].to[0].networks[2] spec.egress[0].to[0].networks[4] spec.egress[0].to[0].networks[5] spec.egress[0].to[0].networks[6]",
+	},
 	{"networks with bits after the prefix length", clusterOut(`"to":[{"networks":["10.0.0.1/8"]}]`), ""},
 	{"no networks", clusterOut(`"to":[{"networks":[]}]`), "spec.egress[0].to[0].networks"},
 	{"25 networks", clusterOut(`"to":[{"networks":[` + numberedItems(25, `"10.0.0.%d/32"`) + `]}]`), ""},
 	{"26 networks", clusterOut(`"to":[{"networks":[` + numberedItems(26, `"10.0.0.%d/32"`) + `]}]`), "spec.egress[0].to[0].networks"},
 
 	{"names", clusterOut(`"to":[{"domainNames":["kubernetes.io","*.kubernetes.io","Blog.Kubernetes.io.","_x.a-b.c_d.example","1.2"]}]`), ""},
-	{"bad names", clusterOut(`"to":[{"domainNames":["io","*.io","*","a.*.io","*a.io","a..io",".a.io","-a.io","a-.io","a b.io","","a.io","A.io."]}]`),
-		"spec.egress[0].to[0].domainNames[0] spec.egress[0].to[0].domainNames[1] spec.egress[0].to[0].domainNames[2] spec.egress[0].to[0].domainNames[3] spec.egress[0].to[0].domainNames[4] spec.egress[0].to[0].domainNames[5] spec.egress[0].to[0].domainNames[6] spec.egress[0].to[0].domainNames[7] spec.egress[0].to[0].domainNames[8] spec.egress[0].to[0].domainNames[9] spec.egress[0].to[0].domainNames[10] spec.egress[0].to[0].domainNames[12]"},
+	{
+		"bad names",
+		clusterOut(`"to":[{"domainNames":["io","*.io","*","a.*.io","*a.io","a..io",".a.io","-a.io","a-.io","a b.io","","a.io","A.io."]}]`),
+		"spec.egress[0].to[0].domainNames[0] spec.egress[0].to[0].domainNames[1] spec.egress[0].to[0].domainNames[2] spec.egress[0].to[0].domainNames[3] spec.egress[0].to[0].domainNames[4] spec.egress[0].to[0].domainNames[5] spec.egress[0].to[0].domainNames[6] spec.egress[0].to[0].domainNames[7] spec.egress[0].to[0].domainNames[8] spec.egress[0].to[0].domainNames[9] spec.egress[0].to[0].domainNames[10] spec.egress[0].to[0].domainNames[12]",
+	},
 	{"no names", clusterOut(`"to":[{"domainNames":[]}]`), "spec.egress[0].to[0].domainNames"},
 	{"26 names", clusterOut(`"to":[{"domainNames":[` + numberedItems(26, `"a%d.io"`) + `]}]`), "spec.egress[0].to[0].domainNames"},
-	{"names to deny or pass", clusterOf(`"egress":[{"action":"Deny","to":[{"domainNames":["a.io"]}]},{"action":"Pass","to":[{"namespaces":{}},{"domainNames":["a.io"]}]}]`),
-		"spec.egress[0].to[0].domainNames spec.egress[1].to[1].domainNames"},
+	{
+		"names to deny or pass",
+		clusterOf(`"egress":[{"action":"Deny","to":[{"domainNames":["a.io"]}]},{"action":"Pass","to":[{"namespaces":{}},{"domainNames":["a.io"]}]}]`),
+		"spec.egress[0].to[0].domainNames spec.egress[1].to[1].domainNames",
+	},
 
 	{"protocols", clusterIn(fromAll + `,"protocols":[{"tcp":{"destinationPort":{"number":80}}},{"udp":{"destinationPort":{"range":{"start":1,"end":65535}}}},{"sctp":{"destinationPort":{"number":65535}}},{"destinationNamedPort":"web"}]`), ""},
 	{"no protocols", clusterIn(fromAll + `,"protocols":[]`), "spec.ingress[0].protocols"},
 	{"26 protocols", clusterIn(fromAll + `,"protocols":[` + repeatItem(26, `{"destinationNamedPort":"web"}`) + `]`), "spec.ingress[0].protocols"},
-	{"a protocol of nothing", clusterIn(fromAll + `,"protocols":[{},{"tcp":{}},{"udp":{"destinationPort":{}}},{"destinationNamedPort":""}]`),
-		"spec.ingress[0].protocols[0] spec.ingress[0].protocols[1].tcp.destinationPort spec.ingress[0].protocols[2].udp.destinationPort spec.ingress[0].protocols[3].destinationNamedPort"},
-	{"a protocol of two", clusterIn(fromAll + `,"protocols":[{"tcp":{"destinationPort":{"number":80}},"udp":{"destinationPort":{"number":0}}},{"sctp":{"destinationPort":{"number":80,"range":{"start":1,"end":2}}}}]`),
-		"spec.ingress[0].protocols[0] spec.ingress[0].protocols[0].udp.destinationPort.number spec.ingress[0].protocols[1].sctp.destinationPort"},
+	{
+		"a protocol of nothing",
+		clusterIn(fromAll + `,"protocols":[{},{"tcp":{}},{"udp":{"destinationPort":{}}},{"destinationNamedPort":""}]`),
+		"spec.ingress[0].protocols[0] spec.ingress[0].protocols[1].tcp.destinationPort spec.ingress[0].protocols[2].udp.destinationPort spec.ingress[0].protocols[3].destinationNamedPort",
+	},
+	{
+		"a protocol of two",
+		clusterIn(
+			fromAll +
+				`,"protocols":[{"tcp":{"destinationPort":{"number":80}},"udp":{"destinationPort":{"number":0}}},{"sctp":{"destinationPort":{"number":80,"range":{"start":1,"end":2}}}}]`,
+		),
+		"spec.ingress[0].protocols[0] spec.ingress[0].protocols[0].udp.destinationPort.number spec.ingress[0].protocols[1].sctp.destinationPort",
+	},
 	{"a protocol of another version", clusterIn(fromAll + `,"protocols":[{"icmp":{"type":7}}]`), "spec.ingress[0].protocols[0] spec.ingress[0].protocols[0].icmp"},
-	{"numbers", clusterIn(fromAll + `,"protocols":[{"tcp":{"destinationPort":{"number":0}}},{"tcp":{"destinationPort":{"number":65536}}},{"tcp":{"destinationPort":{"number":"web"}}},{"udp":5}]`),
-		"spec.ingress[0].protocols[0].tcp.destinationPort.number spec.ingress[0].protocols[1].tcp.destinationPort.number spec.ingress[0].protocols[2].tcp.destinationPort.number spec.ingress[0].protocols[3].udp"},
-	{"ranges", clusterIn(fromAll + `,"protocols":[{"tcp":{"destinationPort":{"range":{"start":5,"end":5}}}},{"udp":{"destinationPort":{"range":{"start":6,"end":5}}}},{"sctp":{"destinationPort":{"range":{"start":5}}}},{"tcp":{"destinationPort":{"range":{"end":65536}}}}]`),
-		"spec.ingress[0].protocols[0].tcp.destinationPort.range spec.ingress[0].protocols[1].udp.destinationPort.range spec.ingress[0].protocols[2].sctp.destinationPort.range.end spec.ingress[0].protocols[3].tcp.destinationPort.range.end spec.ingress[0].protocols[3].tcp.destinationPort.range.start"},
-	{"named ports beside what has none", clusterOf(`"egress":[` +
-		`{"action":"Deny","to":[{"networks":["::/0"]}],"protocols":[{"destinationNamedPort":"web"}]},` +
-		`{"action":"Pass","to":[{"namespaces":{}},{"nodes":{}}],"protocols":[{"tcp":{"destinationPort":{"number":80}}},{"destinationNamedPort":"web"}]},` +
-		`{"action":"Accept","to":[{"domainNames":["a.io"]}],"protocols":[{"destinationNamedPort":"web"}]},` +
-		`{"action":"Accept","to":[{"namespaces":{}}],"protocols":[{"destinationNamedPort":"web"}]}]`), "spec.egress[0] spec.egress[1] spec.egress[2]"},
+	{
+		"numbers",
+		clusterIn(
+			fromAll +
+				`,"protocols":[{"tcp":{"destinationPort":{"number":0}}},{"tcp":{"destinationPort":{"number":65536}}},{"tcp":{"destinationPort":{"number":"web"}}},{"udp":5}]`,
+		),
+		"spec.ingress[0].protocols[0].tcp.destinationPort.number spec.ingress[0].protocols[1].tcp.destinationPort.number spec.ingress[0].protocols[2].tcp.destinationPort.number spec.ingress[0].protocols[3].udp",
+	},
+	{
+		"ranges",
+		clusterIn(
+			fromAll +
+				`,"protocols":[{"tcp":{"destinationPort":{"range":{"start":5,"end":5}}}},{"udp":{"destinationPort":{"range":{"start":6,"end":5}}}},{"sctp":{"destinationPort":{"range":{"start":5}}}},{"tcp":{"destinationPort":{"range":{"end":65536}}}}]`,
+		),
+		"spec.ingress[0].protocols[0].tcp.destinationPort.range spec.ingress[0].protocols[1].udp.destinationPort.range spec.ingress[0].protocols[2].sctp.destinationPort.range.end spec.ingress[0].protocols[3].tcp.destinationPort.range.end spec.ingress[0].protocols[3].tcp.destinationPort.range.start",
+	},
+	{
+		"named ports beside what has none",
+		clusterOf(`"egress":[` +
+			`{"action":"Deny","to":[{"networks":["::/0"]}],"protocols":[{"destinationNamedPort":"web"}]},` +
+			`{"action":"Pass","to":[{"namespaces":{}},{"nodes":{}}],"protocols":[{"tcp":{"destinationPort":{"number":80}}},{"destinationNamedPort":"web"}]},` +
+			`{"action":"Accept","to":[{"domainNames":["a.io"]}],"protocols":[{"destinationNamedPort":"web"}]},` +
+			`{"action":"Accept","to":[{"namespaces":{}}],"protocols":[{"destinationNamedPort":"web"}]}]`),
+		"spec.egress[0] spec.egress[1] spec.egress[2]",
+	},
 
 	{"misspelt, doubled and wrongly cased", clusterOf(`"Ingress":[],"egress":[],"egress":[],"subjekt":{}`), "spec.Ingress spec.egress spec.subjekt"},
 	{"a namespace is passed over", strings.Replace(clusterOf(``), `"name":"c"`, `"name":"c","namespace":"x"`, 1), ""},
@@ -159,19 +198,31 @@ func TestClusterManifests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	all, ns, kind := mustSelector(t, ""), func(s string) *clusterparts.Selector { return mustSelector(t, "kubernetes.io/metadata.name="+s) }, mustSelector(t, "app=dns")
+	all := mustSelector(t, "")
+	ns := func(s string) *clusterparts.Selector { return mustSelector(t, "kubernetes.io/metadata.name="+s) }
+	kind := mustSelector(t, "app=dns")
 	want := []ClusterPolicy{
 		{Name: "closed", Tier: Admin, Priority: 10, Subject: ClusterPeer{Namespaces: ns("vault")},
 			Ingress: []ClusterRule{{Name: "nobody", Action: Deny, Peers: []ClusterPeer{{Namespaces: all}}}}},
-		{Name: "basics", Labels: clusterparts.Labels{"a": "b"}, Tier: Admin, Priority: 30, Subject: ClusterPeer{Namespaces: all},
-			Ingress: []ClusterRule{{Action: Accept, Peers: []ClusterPeer{{Namespaces: ns("monitoring")}}}},
+		{
+			Name:     "basics",
+			Labels:   clusterparts.Labels{"a": "b"},
+			Tier:     Admin,
+			Priority: 30,
+			Subject:  ClusterPeer{Namespaces: all},
+			Ingress:  []ClusterRule{{Action: Accept, Peers: []ClusterPeer{{Namespaces: ns("monitoring")}}}},
 			Egress: []ClusterRule{
 				{Action: Accept, Peers: []ClusterPeer{{Namespaces: ns("kube-system"), Pods: kind}},
-					Ports: []Port{{Protocol: clusterparts.UDP, Port: 53}, {Protocol: clusterparts.TCP, Port: 8000, EndPort: 9000}, {Name: "dns"}}},
+					Ports: []Port{
+						{Protocol: clusterparts.UDP, Port: 53},
+						{Protocol: clusterparts.TCP, Port: 8000, EndPort: 9000},
+						{Name: "dns"},
+					}},
 				{Action: Pass, Peers: []ClusterPeer{{Nodes: all}}, Ports: []Port{{Protocol: clusterparts.SCTP, Port: 7}}},
 				{Action: Accept, Peers: []ClusterPeer{{DomainNames: []string{"*.kubernetes.io", "example.org"}}}},
 				{Action: Deny, Peers: []ClusterPeer{{Networks: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("fd00::/8")}}}},
-			}},
+			},
+		},
 		{Name: "default", Tier: Baseline, Priority: 0, Subject: ClusterPeer{Namespaces: all, Pods: kind},
 			Ingress: []ClusterRule{{Action: Deny, Peers: []ClusterPeer{{Namespaces: all, Pods: all}}}}},
 	}
@@ -204,11 +255,27 @@ func TestClusterValidate(t *testing.T) {
 			ClusterRule{Peers: []ClusterPeer{{Networks: []netip.Prefix{{}, netip.MustParsePrefix("10.0.0.1/8")}}}}},
 		{"names", "spec.egress[0].to[0].domainNames[0] spec.egress[0].to[0].domainNames[1]",
 			ClusterRule{Peers: []ClusterPeer{{DomainNames: []string{"A.io", "a.io."}}}}},
-		{"ports", "spec.egress[0].protocols[0].tcp.destinationPort spec.egress[0].protocols[1] spec.egress[0].protocols[2] spec.egress[0].protocols[3]",
-			ClusterRule{Peers: []ClusterPeer{{Namespaces: all}}, Ports: []Port{{}, {Protocol: "ICMP", Port: 1}, {Name: "a", Port: 1}, {Name: "a", Protocol: clusterparts.TCP}}}},
+		{
+			"ports",
+			"spec.egress[0].protocols[0].tcp.destinationPort spec.egress[0].protocols[1] spec.egress[0].protocols[2] spec.egress[0].protocols[3]",
+			ClusterRule{
+				Peers: []ClusterPeer{{Namespaces: all}},
+				Ports: []Port{
+					{},
+					{Protocol: "ICMP", Port: 1},
+					{Name: "a", Port: 1},
+					{Name: "a", Protocol: clusterparts.TCP},
+				},
+			},
+		},
 	} {
 		c.rule.Action = Accept
-		err := ClusterPolicy{Name: "c", Tier: Admin, Subject: ClusterPeer{Namespaces: all}, Egress: []ClusterRule{c.rule}}.Validate()
+		err := ClusterPolicy{
+			Name:    "c",
+			Tier:    Admin,
+			Subject: ClusterPeer{Namespaces: all},
+			Egress:  []ClusterRule{c.rule},
+		}.Validate()
 		var got []string
 		for _, fe := range fieldErrors(err) {
 			got = append(got, fe.Path)

@@ -5,7 +5,12 @@ var directions = [...]Direction{dirIngress: Ingress, dirEgress: Egress}
 
 // compile translates p, which must be valid.
 func (p NetworkPolicy) compile() *compiledPolicy {
-	c := &compiledPolicy{key: p.Key(), tier: standardTier, subject: podSelection{namespace: p.Namespace, labels: p.PodSelector}, source: p}
+	c := &compiledPolicy{
+		key:     p.Key(),
+		tier:    standardTier,
+		subject: podSelection{namespace: p.Namespace, labels: p.PodSelector},
+		source:  p,
+	}
 	for d, name := range directions {
 		c.applies[d] = p.isolatesDirection(name)
 		if !c.applies[d] {
@@ -55,7 +60,13 @@ var tierIndexes = map[Tier]tierIndex{Admin: adminTier, Baseline: baselineTier}
 // compile translates p, whose tier and subject must be valid. Invalid rules fail closed, as the API requires: an
 // Accept rule matches nothing, and any other rule denies everything.
 func (p ClusterPolicy) compile() *compiledPolicy {
-	c := &compiledPolicy{key: clusterPolicyKey(p.Key()), tier: tierIndexes[p.Tier], priority: p.Priority, subject: *p.Subject.selectedPods(), source: p}
+	c := &compiledPolicy{
+		key:      clusterPolicyKey(p.Key()),
+		tier:     tierIndexes[p.Tier],
+		priority: p.Priority,
+		subject:  *p.Subject.selectedPods(),
+		source:   p,
+	}
 	for d, name := range directions {
 		rules := p.rulesFor(name)
 		c.applies[d] = len(rules) > 0

@@ -73,8 +73,8 @@ func (p *podSelection) matchesLabels(l clusterparts.Labels) bool {
 	return p.labels == nil || p.labels.Matches(l)
 }
 
-// compiledPolicy is a NetworkPolicy or ClusterPolicy in the one form that evaluation, review and the kernel's elements share.
-// It is immutable once it is in a snapshot.
+// compiledPolicy is a NetworkPolicy or ClusterPolicy in the one form that evaluation, review and the kernel's elements
+// share. It is immutable once it is in a snapshot.
 type compiledPolicy struct {
 	key       string // namespace/name, or /name for a ClusterPolicy
 	tier      tierIndex

@@ -13,7 +13,8 @@ import (
 )
 
 func manifestOf(metadata, spec string) string {
-	return `{"apiVersion":"networking.k8s.io/v1","kind":"NetworkPolicy","metadata":{` + metadata + `},"spec":{` + spec + `}}`
+	return `{"apiVersion":"networking.k8s.io/v1","kind":"NetworkPolicy","metadata":{` + metadata + `},"spec":{` +
+		spec + `}}`
 }
 
 // Decode reports exactly the expected paths.
@@ -28,17 +29,41 @@ func TestDecodeFaults(t *testing.T) {
 		{"to in ingress", manifestOf(named, sel+`"ingress":[{"to":[]}]`), "spec.ingress[0].to"},
 		{"empty peer", manifestOf(named, sel+`"ingress":[{"from":[{}]}],"egress":[{"to":[{}]}]`), "spec.ingress[0].from[0] spec.egress[0].to[0]"},
 		{"block beside a selector", manifestOf(named, sel+`"ingress":[{"from":[{"podSelector":{},"ipBlock":{"cidr":"10.0.0.0/8"}}]}]`), "spec.ingress[0].from[0]"},
-		{"blocks", manifestOf(named, sel+`"ingress":[{"from":[{"ipBlock":{"cidr":"10.0.0.1/8"}},{"ipBlock":{"cidr":"010.0.0.0/8"}},{"ipBlock":{"cidr":"::ffff:10.0.0.0/104"}},{"ipBlock":{}},{"ipBlock":{"cidr":"10.0.0.0/8","except":["10.0.0.0/8","11.0.0.0/9","x","10.1.0.0/16"]}}]}]`),
-			"spec.ingress[0].from[0].ipBlock.cidr spec.ingress[0].from[1].ipBlock.cidr spec.ingress[0].from[2].ipBlock.cidr spec.ingress[0].from[3].ipBlock.cidr spec.ingress[0].from[4].ipBlock.except[0] spec.ingress[0].from[4].ipBlock.except[1] spec.ingress[0].from[4].ipBlock.except[2]"},
-		{"blocks, their meaning", manifestOf(named, sel+`"ingress":[{"from":[{"ipBlock":{"cidr":"10.0.0.1/8"}},{"ipBlock":{"cidr":"::ffff:10.0.0.0/104"}},{"ipBlock":{"cidr":"10.0.0.0/8","except":["10.0.0.0/8","11.0.0.0/9","fd00::/8","10.1.0.0/16","10.2.0.1/16"]}}]}]`),
-			"spec.ingress[0].from[0].ipBlock.cidr spec.ingress[0].from[1].ipBlock.cidr spec.ingress[0].from[2].ipBlock.except[0] spec.ingress[0].from[2].ipBlock.except[1] spec.ingress[0].from[2].ipBlock.except[2] spec.ingress[0].from[2].ipBlock.except[4]"},
-		{"ports", manifestOf(named, sel+`"ingress":[{"ports":[{"port":0},{"port":65536},{"port":-1},{"port":""},{"port":80,"endPort":0},{"protocol":""}]}]`),
-			"spec.ingress[0].ports[0].port spec.ingress[0].ports[1].port spec.ingress[0].ports[2].port spec.ingress[0].ports[3].port spec.ingress[0].ports[4].endPort spec.ingress[0].ports[5].protocol"},
-		{"ports, their meaning", manifestOf(named, sel+`"ingress":[{"ports":[{"port":80,"endPort":79},{"port":"web","endPort":80},{"endPort":80},{"protocol":"tcp"},{"protocol":"ICMP"},{"port":"Web"},{"port":"80"},{"port":"a--b"},{"port":"-a"},{"port":"abcdefghijklmnop"}]}]`),
-			"spec.ingress[0].ports[0].endPort spec.ingress[0].ports[1].endPort spec.ingress[0].ports[2].endPort spec.ingress[0].ports[3].protocol spec.ingress[0].ports[4].protocol spec.ingress[0].ports[5].port spec.ingress[0].ports[6].port spec.ingress[0].ports[7].port spec.ingress[0].ports[8].port spec.ingress[0].ports[9].port"},
+		{
+			"blocks",
+			manifestOf(named,
+				sel+
+					`"ingress":[{"from":[{"ipBlock":{"cidr":"10.0.0.1/8"}},{"ipBlock":{"cidr":"010.0.0.0/8"}},{"ipBlock":{"cidr":"::ffff:10.0.0.0/104"}},{"ipBlock":{}},{"ipBlock":{"cidr":"10.0.0.0/8","except":["10.0.0.0/8","11.0.0.0/9","x","10.1.0.0/16"]}}]}]`),
+			"spec.ingress[0].from[0].ipBlock.cidr spec.ingress[0].from[1].ipBlock.cidr spec.ingress[0].from[2].ipBlock.cidr spec.ingress[0].from[3].ipBlock.cidr spec.ingress[0].from[4].ipBlock.except[0] spec.ingress[0].from[4].ipBlock.except[1] spec.ingress[0].from[4].ipBlock.except[2]",
+		},
+		{
+			"blocks, their meaning",
+			manifestOf(named,
+				sel+
+					`"ingress":[{"from":[{"ipBlock":{"cidr":"10.0.0.1/8"}},{"ipBlock":{"cidr":"::ffff:10.0.0.0/104"}},{"ipBlock":{"cidr":"10.0.0.0/8","except":["10.0.0.0/8","11.0.0.0/9","fd00::/8","10.1.0.0/16","10.2.0.1/16"]}}]}]`),
+			"spec.ingress[0].from[0].ipBlock.cidr spec.ingress[0].from[1].ipBlock.cidr spec.ingress[0].from[2].ipBlock.except[0] spec.ingress[0].from[2].ipBlock.except[1] spec.ingress[0].from[2].ipBlock.except[2] spec.ingress[0].from[2].ipBlock.except[4]",
+		},
+		{
+			"ports",
+			manifestOf(named,
+				sel+
+					`"ingress":[{"ports":[{"port":0},{"port":65536},{"port":-1},{"port":""},{"port":80,"endPort":0},{"protocol":""}]}]`),
+			"spec.ingress[0].ports[0].port spec.ingress[0].ports[1].port spec.ingress[0].ports[2].port spec.ingress[0].ports[3].port spec.ingress[0].ports[4].endPort spec.ingress[0].ports[5].protocol",
+		},
+		{
+			"ports, their meaning",
+			manifestOf(named,
+				sel+
+					`"ingress":[{"ports":[{"port":80,"endPort":79},{"port":"web","endPort":80},{"endPort":80},{"protocol":"tcp"},{"protocol":"ICMP"},{"port":"Web"},{"port":"80"},{"port":"a--b"},{"port":"-a"},{"port":"abcdefghijklmnop"}]}]`),
+			"spec.ingress[0].ports[0].endPort spec.ingress[0].ports[1].endPort spec.ingress[0].ports[2].endPort spec.ingress[0].ports[3].protocol spec.ingress[0].ports[4].protocol spec.ingress[0].ports[5].port spec.ingress[0].ports[6].port spec.ingress[0].ports[7].port spec.ingress[0].ports[8].port spec.ingress[0].ports[9].port",
+		},
 		{"types", manifestOf(named, sel+`"policyTypes":["Ingress","ingress","Both"]`), "spec.policyTypes[1] spec.policyTypes[2] spec.policyTypes"},
-		{"selectors", manifestOf(named, `"podSelector":{"matchLabels":{"a b":"c"}},"ingress":[{"from":[{"namespaceSelector":{"matchExpressions":[{"key":"k","operator":"In"}]}}]}]`),
-			"spec.podSelector.matchLabels spec.ingress[0].from[0].namespaceSelector.matchExpressions[0].values"},
+		{
+			"selectors",
+			manifestOf(named,
+				`"podSelector":{"matchLabels":{"a b":"c"}},"ingress":[{"from":[{"namespaceSelector":{"matchExpressions":[{"key":"k","operator":"In"}]}}]}]`),
+			"spec.podSelector.matchLabels spec.ingress[0].from[0].namespaceSelector.matchExpressions[0].values",
+		},
 		{"names", manifestOf(`"name":"P_","namespace":"a.b"`, sel), "metadata.namespace metadata.name"},
 		{"no name", manifestOf(``, sel), "metadata.name"},
 		{"wrong types", manifestOf(named, sel+`"ingress":[{"ports":[{"port":80.5,"protocol":6}]}],"egress":{}`), "spec.egress spec.ingress[0].ports[0].port spec.ingress[0].ports[0].protocol"},
@@ -55,14 +80,32 @@ func TestDecodeFaults(t *testing.T) {
 		{"a list of others", `{"apiVersion":"v1","kind":"PodList","items":[]}`, "apiVersion kind"},
 
 		// No field is reported twice, and no fault hides another field's.
-		{"values and meaning", manifestOf(named, sel+`"ingress":[{"ports":[{"port":70000},{"port":"way-too-long-port-name"},{"endPort":3}]}]`),
-			"spec.ingress[0].ports[0].port spec.ingress[0].ports[1].port spec.ingress[0].ports[2].endPort"},
-		{"shape, values and meaning", manifestOf(named+`,"creationTimestamp":"garbage","labels":{"-":"x"}`, `"policyTypes":["Foo"],"podSelector":{"matchLabels":{"a b":"c"}},"ingress":[{"ports":[{"port":0}]}]`),
-			"metadata.creationTimestamp metadata.labels spec.policyTypes[0] spec.podSelector.matchLabels spec.ingress[0].ports[0].port"},
-		{"a port that cannot be read", manifestOf(named, sel+`"ingress":[{"ports":[{"port":80.5,"endPort":90},{"port":80.5,"endPort":70000},{"port":"","endPort":90},{"port":80,"protocol":"tcp","endPort":79}]}]`),
-			"spec.ingress[0].ports[0].port spec.ingress[0].ports[1].port spec.ingress[0].ports[1].endPort spec.ingress[0].ports[2].port spec.ingress[0].ports[3].protocol spec.ingress[0].ports[3].endPort"},
-		{"peers that cannot be read", manifestOf(named, sel+`"ingress":[{"from":[{"podSelector":5},{"ipBlock":"10.0.0.0/8"},{"ipBlock":{"cidr":5,"except":["10.0.0.1/8"]}},{"ipBlock":"x","podSelector":{}},{"ipBlock":{"cidr":"10.0.0.0/8"},"namespaceSelector":[]},{"podSelektor":{}}]}]`),
-			"spec.ingress[0].from[0].podSelector spec.ingress[0].from[1].ipBlock spec.ingress[0].from[2].ipBlock.cidr spec.ingress[0].from[2].ipBlock.except[0] spec.ingress[0].from[3] spec.ingress[0].from[3].ipBlock spec.ingress[0].from[4] spec.ingress[0].from[4].namespaceSelector spec.ingress[0].from[5] spec.ingress[0].from[5].podSelektor"},
+		{
+			"values and meaning",
+			manifestOf(named,
+				sel+`"ingress":[{"ports":[{"port":70000},{"port":"way-too-long-port-name"},{"endPort":3}]}]`),
+			"spec.ingress[0].ports[0].port spec.ingress[0].ports[1].port spec.ingress[0].ports[2].endPort",
+		},
+		{
+			"shape, values and meaning",
+			manifestOf(named+`,"creationTimestamp":"garbage","labels":{"-":"x"}`,
+				`"policyTypes":["Foo"],"podSelector":{"matchLabels":{"a b":"c"}},"ingress":[{"ports":[{"port":0}]}]`),
+			"metadata.creationTimestamp metadata.labels spec.policyTypes[0] spec.podSelector.matchLabels spec.ingress[0].ports[0].port",
+		},
+		{
+			"a port that cannot be read",
+			manifestOf(named,
+				sel+
+					`"ingress":[{"ports":[{"port":80.5,"endPort":90},{"port":80.5,"endPort":70000},{"port":"","endPort":90},{"port":80,"protocol":"tcp","endPort":79}]}]`),
+			"spec.ingress[0].ports[0].port spec.ingress[0].ports[1].port spec.ingress[0].ports[1].endPort spec.ingress[0].ports[2].port spec.ingress[0].ports[3].protocol spec.ingress[0].ports[3].endPort",
+		},
+		{
+			"peers that cannot be read",
+			manifestOf(named,
+				sel+
+					`"ingress":[{"from":[{"podSelector":5},{"ipBlock":"10.0.0.0/8"},{"ipBlock":{"cidr":5,"except":["10.0.0.1/8"]}},{"ipBlock":"x","podSelector":{}},{"ipBlock":{"cidr":"10.0.0.0/8"},"namespaceSelector":[]},{"podSelektor":{}}]}]`),
+			"spec.ingress[0].from[0].podSelector spec.ingress[0].from[1].ipBlock spec.ingress[0].from[2].ipBlock.cidr spec.ingress[0].from[2].ipBlock.except[0] spec.ingress[0].from[3] spec.ingress[0].from[3].ipBlock spec.ingress[0].from[4] spec.ingress[0].from[4].namespaceSelector spec.ingress[0].from[5] spec.ingress[0].from[5].podSelektor",
+		},
 		{"names that cannot be read", manifestOf(`"name":5,"namespace":[]`, sel+`"policyTypes":[5,"x"]`), "metadata.name metadata.namespace spec.policyTypes[0] spec.policyTypes[1]"},
 		{"no metadata, no spec", `{"apiVersion":"networking.k8s.io/v1","kind":"NetworkPolicy","metadata":[],"spec":5}`, "metadata spec"},
 		{"not JSON", `{`, ""},
@@ -96,7 +139,8 @@ func TestDecodeUnnamed(t *testing.T) {
 		got = append(got, fe.Object+": "+fe.Path)
 	}
 	if want := []string{"document 0: apiVersion", "document 0: kind", "document 0: metadata.name",
-		"document 1 items[0]: apiVersion", "document 1 items[0]: kind", "document 1 items[0]: metadata.name"}; !slices.Equal(got, want) {
+		"document 1 items[0]: apiVersion", "document 1 items[0]: kind",
+		"document 1 items[0]: metadata.name"}; !slices.Equal(got, want) {
 		t.Errorf("%q\n%v", got, err)
 	}
 }
@@ -110,7 +154,9 @@ func TestTypeOfItems(t *testing.T) {
 	if err := json.Unmarshal([]byte(`{"kind":"Pod","metadata":{"name":"p"}}`), &p); err == nil {
 		t.Error("a Pod is taken")
 	}
-	o, err := Decode(strings.NewReader(`{"apiVersion":"networking.k8s.io/v1","kind":"NetworkPolicyList","items":[{"metadata":{"name":"p"},"spec":{}}]}`))
+	o, err := Decode(
+		strings.NewReader(`{"apiVersion":"networking.k8s.io/v1","kind":"NetworkPolicyList","items":[{"metadata":{"name":"p"},"spec":{}}]}`),
+	)
 	if err != nil || len(o.Policies) != 1 {
 		t.Errorf("%v %v", o, err)
 	}
@@ -148,7 +194,8 @@ func TestDecodeGood(t *testing.T) {
 		t.Fatalf("%d policies", len(o.Policies))
 	}
 	db, q, r := o.Policies[0], o.Policies[1], o.Policies[2]
-	if db.Key() != "prod/db" || db.Labels["app"] != "db" || fmt.Sprint(db.Egress[0].Ports) != "[5978-6000/TCP dns/TCP]" || fmt.Sprint(db.Types) != "[Ingress Egress]" {
+	if db.Key() != "prod/db" || db.Labels["app"] != "db" ||
+		fmt.Sprint(db.Egress[0].Ports) != "[5978-6000/TCP dns/TCP]" || fmt.Sprint(db.Types) != "[Ingress Egress]" {
 		t.Errorf("%+v", db)
 	}
 	if q.Key() != "default/q" || !q.PodSelector.Empty() || fmt.Sprint(q.Types) != "[Ingress Egress]" {
@@ -213,7 +260,8 @@ func FuzzDecode(f *testing.F) {
 	for _, c := range clusterTable {
 		f.Add(c.doc)
 	}
-	f.Add(manifestOf(`"name":"p","annotations":{"clusterparts.github.io/limits":"ingress[0]=100,egress[0]=4294967295"}`, `"ingress":[{}],"egress":[{"ports":[{"port":1,"endPort":9}]}]`))
+	f.Add(manifestOf(`"name":"p","annotations":{"clusterparts.github.io/limits":"ingress[0]=100,egress[0]=4294967295"}`,
+		`"ingress":[{}],"egress":[{"ports":[{"port":1,"endPort":9}]}]`))
 	f.Fuzz(func(t *testing.T, doc string) {
 		_, _ = DecodeOld(strings.NewReader(doc))
 		o, _ := Decode(strings.NewReader(doc))
@@ -279,11 +327,14 @@ func TestDecodeOld(t *testing.T) {
 	if _, err := DecodeOld(strings.NewReader(exported)); err != nil {
 		t.Error(err)
 	}
-	if _, err := Decode(strings.NewReader(exported)); len(fieldErrors(err)) != 1 || fieldErrors(err)[0].Path != "status" {
+	_, err := Decode(strings.NewReader(exported))
+	if len(fieldErrors(err)) != 1 || fieldErrors(err)[0].Path != "status" {
 		t.Errorf("a status: %v", err)
 	}
-	doc := manifestOf(`"name":"p"`, `"podSelector":{},"ingress":[{"from":[{"ipBlock":{"cidr":"10.0.0.1/8","except":["::ffff:10.1.0.1/112","011.0.0.0/9"]}}]}]`)
-	if _, err := DecodeOld(strings.NewReader(doc)); len(fieldErrors(err)) != 1 || fieldErrors(err)[0].Path != "spec.ingress[0].from[0].ipBlock.except[1]" {
+	doc := manifestOf(`"name":"p"`,
+		`"podSelector":{},"ingress":[{"from":[{"ipBlock":{"cidr":"10.0.0.1/8","except":["::ffff:10.1.0.1/112","011.0.0.0/9"]}}]}]`)
+	if _, err := DecodeOld(strings.NewReader(doc)); len(fieldErrors(err)) != 1 ||
+		fieldErrors(err)[0].Path != "spec.ingress[0].from[0].ipBlock.except[1]" {
 		t.Errorf("exceptions: %v", err)
 	}
 }

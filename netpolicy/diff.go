@@ -11,8 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
 
-// Flows is a set of flows: from each of From to each of To, on each of Ports. If a pod is on both sides, its flows to itself
-// are not implied.
+// Flows is a set of flows: from each of From to each of To, on each of Ports. If a pod is on both sides, its flows to
+// itself are not implied.
 type Flows struct {
 	From, To Ends
 	// Ports are port ranges; an entry without numbers covers its whole protocol. The protocol "other" stands for all
@@ -25,12 +25,12 @@ type Flows struct {
 // Diff returns the flows that now allows but old does not, and the reverse, as disjoint sets. Nil allows no flows, so
 // Diff(nil, p) is everything that p allows.
 //
-// The two may have different pods. A pod is identified by its key (by address, a deleted pod would seem open to everyone),
-// and has no flows on a side where it is missing or has no address. Diff omits flows between two non-pod addresses, from a
-// pod to itself, and from a node to its own pods. It does not compare the limits of rules.
+// The two may have different pods. A pod is identified by its key (by address, a deleted pod would seem open to
+// everyone), and has no flows on a side where it is missing or has no address. Diff omits flows between two non-pod
+// addresses, from a pod to itself, and from a node to its own pods. It does not compare the limits of rules.
 //
-// Pods that the policies cannot distinguish count as one. The cost is quadratic in the number of distinct pods, at one bit
-// per pair.
+// Pods that the policies cannot distinguish count as one. The cost is quadratic in the number of distinct pods, at one
+// bit per pair.
 func Diff(old, now *Policies) (opened, closed []Flows) {
 	_, opened, closed = diffSnapshots(snapshotOf(old), snapshotOf(now))
 	return opened, closed
@@ -124,7 +124,8 @@ func subtractReach(t *portSetCache, a, b reachList) (list reachList) {
 	return list
 }
 
-// flowCollector accumulates the flows of one family. It merges destinations that the same sources reach on the same ports.
+// flowCollector accumulates the flows of one family. It merges destinations that the same sources reach on the same
+// ports.
 type flowCollector struct {
 	ends  []flowEnd
 	pods  bitset // which of them are pods
@@ -168,7 +169,8 @@ func (g *flowCollector) addDestination(to int, sources reachList) {
 	}
 }
 
-// mergeFamilies builds the result, and merges blocks that IPv4 and IPv6 share. The index i selects the view of the ends.
+// mergeFamilies builds the result, and merges blocks that IPv4 and IPv6 share. The index i selects the view of the
+// ends.
 func mergeFamilies(t *portSetCache, by [len(nft.IPFamilies)]flowCollector, all *endUniverse, i int) (list []Flows) {
 	ends := all.ends
 	var has [len(nft.IPFamilies)]bitset
@@ -210,8 +212,8 @@ func mergeFamilies(t *portSetCache, by [len(nft.IPFamilies)]flowCollector, all *
 	return list
 }
 
-// portsOfSet lists a port set. Protocols that rules cannot name are all in a set or all absent, so protocol 0 stands for
-// them.
+// portsOfSet lists a port set. Protocols that rules cannot name are all in a set or all absent, so protocol 0 stands
+// for them.
 func portsOfSet(t *portSetCache, n portSetID) (list []Port) {
 	for _, p := range [...]clusterparts.Protocol{clusterparts.TCP, clusterparts.UDP, clusterparts.SCTP, ""} {
 		base := uint32(protocolNumbers[p]) << 16

@@ -33,7 +33,9 @@ func (x testEnd) isIn(e Ends) bool {
 	if x.pod != "" {
 		return slices.Contains(e.Pods(), x.pod)
 	}
-	return slices.ContainsFunc(e.Addresses(), func(r Range) bool { return r.First.Compare(x.addr) <= 0 && x.addr.Compare(r.Last) <= 0 })
+	return slices.ContainsFunc(e.Addresses(), func(r Range) bool {
+		return r.First.Compare(x.addr) <= 0 && x.addr.Compare(r.Last) <= 0
+	})
 }
 
 func (f Flows) containsFlow(from, to testEnd, v6 bool, proto clusterparts.Protocol, port uint16) bool {
@@ -41,12 +43,13 @@ func (f Flows) containsFlow(from, to testEnd, v6 bool, proto clusterparts.Protoc
 	if v6 {
 		family = 6
 	}
-	return (f.Family == 0 || f.Family == family) && from.isIn(f.From) && to.isIn(f.To) && slices.ContainsFunc(f.Ports, func(q Port) bool {
-		if q.Protocol == otherProtocols {
-			return proto == "ICMP"
-		}
-		return q.Protocol == proto && (q.Port == 0 || q.Port <= port && port <= max(q.Port, q.EndPort))
-	})
+	return (f.Family == 0 || f.Family == family) && from.isIn(f.From) && to.isIn(f.To) &&
+		slices.ContainsFunc(f.Ports, func(q Port) bool {
+			if q.Protocol == otherProtocols {
+				return proto == "ICMP"
+			}
+			return q.Protocol == proto && (q.Port == 0 || q.Port <= port && port <= max(q.Port, q.EndPort))
+		})
 }
 
 // policiesWithNames are policies in a world where addresses have these domain names.
@@ -115,10 +118,16 @@ func TestDiffAgainstAllowed(t *testing.T) {
 				src, ok := from.address(p, v6)
 				dst, also := to.address(p, v6)
 				if !ok || !also { // an address that belongs to a pod in either world is not a separate end
-					return false, false, (from.pod != "" || p.podKeyAt(from.addr) == "") && (to.pod != "" || p.podKeyAt(to.addr) == "")
+					return false, false, (from.pod != "" || p.podKeyAt(from.addr) == "") &&
+						(to.pod != "" || p.podKeyAt(to.addr) == "")
 				}
-				d := p.Allowed(Flow{Src: netip.AddrPortFrom(src, 1), Dst: netip.AddrPortFrom(dst, f.Dst.Port()), Proto: f.Proto})
-				return true, d.Allow, d.Ingress.Why != Self && d.Ingress.Why != LocalNode && (from.pod != "" || to.pod != "")
+				d := p.Allowed(Flow{
+					Src:   netip.AddrPortFrom(src, 1),
+					Dst:   netip.AddrPortFrom(dst, f.Dst.Port()),
+					Proto: f.Proto,
+				})
+				return true, d.Allow, d.Ingress.Why != Self && d.Ingress.Why != LocalNode &&
+					(from.pod != "" || to.pod != "")
 			}
 			could, before, a := asked(old)
 			can, after, b := asked(now)
@@ -143,7 +152,8 @@ func TestDiffAgainstAllowed(t *testing.T) {
 				closes++
 			}
 			if count(opened, can) != open || count(closed, could) != shut {
-				t.Fatalf("seed %d: %v > %v %d/%s, IPv6 %v: was %v, is %v\nopened %v\nclosed %v\nold %s\nnew %s", seed, from, to, f.Dst.Port(), f.Proto, v6, before, after, opened, closed, was, describeInput(w, o))
+				t.Fatalf("seed %d: %v > %v %d/%s, IPv6 %v: was %v, is %v\nopened %v\nclosed %v\nold %s\nnew %s",
+					seed, from, to, f.Dst.Port(), f.Proto, v6, before, after, opened, closed, was, describeInput(w, o))
 			}
 		}
 	}

@@ -1,12 +1,13 @@
 // Package netpolicy decides which pods may talk to each other, explains why, and enforces the result with nftables.
 //
-// It takes Kubernetes' NetworkPolicy (networking.k8s.io/v1) and ClusterNetworkPolicy (policy.networking.k8s.io/v1alpha2)
-// unchanged and needs no other component. Use it on a cluster, on one host, or to check manifests in a repository.
+// It takes Kubernetes' NetworkPolicy (networking.k8s.io/v1) and ClusterNetworkPolicy
+// (policy.networking.k8s.io/v1alpha2) unchanged and needs no other component. Use it on a cluster, on one host, or to
+// check manifests in a repository.
 //
 // # Decide
 //
-// A policy isolates the pods that it selects, for ingress, egress or both, except for the flows that its rules allow. A pod
-// that no policy selects is open. Both the source's egress and the destination's ingress must allow a flow:
+// A policy isolates the pods that it selects, for ingress, egress or both, except for the flows that its rules allow. A
+// pod that no policy selects is open. Both the source's egress and the destination's ingress must allow a flow:
 //
 //	policies, err := netpolicy.New(netpolicy.World{Namespaces: …, Pods: …}, objects)
 //	d := policies.Allowed(netpolicy.Flow{Src: client, Dst: server})
@@ -14,8 +15,8 @@
 //	d.Ingress              // the rule that allowed it, or the policies that isolate the server
 //	policies.Explain(flow) // the same in words
 //
-// A [ClusterPolicy] applies across namespaces, either before the NetworkPolicies (Admin) or when none of them isolates the
-// pod in that direction (Baseline). Its first matching rule accepts, denies, or passes the flow to the next tier.
+// A [ClusterPolicy] applies across namespaces, either before the NetworkPolicies (Admin) or when none of them isolates
+// the pod in that direction (Baseline). Its first matching rule accepts, denies, or passes the flow to the next tier.
 //
 // A [Rule] can also limit new connections per second.
 //
@@ -23,36 +24,37 @@
 //
 // # Review
 //
-// [Diff] finds exactly which flows a change opens and closes, as sets of pods, addresses and ports. [Policies.Matrix] is a
-// connectivity table, and [Policies.Lint] finds likely mistakes:
+// [Diff] finds exactly which flows a change opens and closes, as sets of pods, addresses and ports. [Policies.Matrix]
+// is a connectivity table, and [Policies.Lint] finds likely mistakes:
 //
 //	opened, closed := netpolicy.Diff(before, after)
 //	fmt.Println(opened[0]) // shop/web-0, shop/web-1 > shop/db-0: 5432/TCP
 //
 // # Enforce
 //
-// [Policies.Compile] builds an nftables table with a constant number of rules; policies only add set elements. An [Enforcer]
-// keeps that table up to date in a network namespace:
+// [Policies.Compile] builds an nftables table with a constant number of rules; policies only add set elements. An
+// [Enforcer] keeps that table up to date in a network namespace:
 //
 //	e, err := netpolicy.Open(netpolicy.Config{Node: "n1"})
 //	go e.Follow(ctx, tracker)
 //
-// During a change each packet sees the old policies or the new ones, never a mixture. To detect a concurrent change, the rules
-// store the table's epoch in the priority (SO_PRIORITY) of a connection's first packets, and reset it to 0 on accepting them.
+// During a change each packet sees the old policies or the new ones, never a mixture. To detect a concurrent change,
+// the rules store the table's epoch in the priority (SO_PRIORITY) of a connection's first packets, and reset it to 0 on
+// accepting them.
 //
-// Traffic between pods on one bridge bypasses the node's forward hook, unless bridge-nf-call-iptables is on. Such pods can be
-// guarded inside their own network namespaces instead, before their links come up:
+// Traffic between pods on one bridge bypasses the node's forward hook, unless bridge-nf-call-iptables is on. Such pods
+// can be guarded inside their own network namespaces instead, before their links come up:
 //
 //	e, err := netpolicy.Open(netpolicy.Config{NetNS: "/run/netns/web", Pods: []string{"shop/web-0"}})
 //
-// There the node is recognized by the addresses of its Node object, so include those that its pods see, such as the bridge's.
-// A service's address counts as its backend pod only if it is translated inside the namespace too. A process that may open
-// packet sockets can bypass the rules.
+// There the node is recognized by the addresses of its Node object, so include those that its pods see, such as the
+// bridge's. A service's address counts as its backend pod only if it is translated inside the namespace too. A process
+// that may open packet sockets can bypass the rules.
 //
 // Config.DryRun lets everything pass, and counts and logs the packets that would have been denied.
 //
-// A ClusterPolicy can allow egress to domain names. The pods' resolver must pass each answer to [Enforcer.Resolved] before
-// sending it. With package dns, set Config.Answered:
+// A ClusterPolicy can allow egress to domain names. The pods' resolver must pass each answer to [Enforcer.Resolved]
+// before sending it. With package dns, set Config.Answered:
 //
 //	Answered: func(ctx context.Context, _ netip.Addr, name string, addrs []netip.Addr, ttl time.Duration) error {
 //		return e.Resolved(ctx, name, addrs, ttl)
@@ -63,17 +65,18 @@
 //
 // # The host
 //
-// Enforcing needs Linux 5.7 or later. Open has the kernel check the table's rules, and fails if it lacks a feature. These are
-// logged and listed in Stats.HostWarnings, at Open and as the machine changes: forwarding that is off for a family of the pods,
-// another nftables chain that drops forwarded packets (Docker, firewalld), pods on a bridge without bridge-nf-call-iptables, a
-// conntrack table that is 90% full, and an older kernel. Stats.Guarded says how many pods the rules cover, and
-// Stats.UnreadLabels how many of them a policy may miss.
+// Enforcing needs Linux 5.7 or later. Open has the kernel check the table's rules, and fails if it lacks a feature.
+// These are logged and listed in Stats.HostWarnings, at Open and as the machine changes: forwarding that is off for a
+// family of the pods, another nftables chain that drops forwarded packets (Docker, firewalld), pods on a bridge without
+// bridge-nf-call-iptables, a conntrack table that is 90% full, and an older kernel. Stats.Guarded says how many pods
+// the rules cover, and Stats.UnreadLabels how many of them a policy may miss.
 //
 // # Semantics
 //
-// Policies see the first packet of a connection, after DNAT and before masquerading. A node always reaches its own pods. A pod
-// always reaches itself, unless it goes through a service and a ClusterPolicy denies that.
+// Policies see the first packet of a connection, after DNAT and before masquerading. A node always reaches its own
+// pods. A pod always reaches itself, unless it goes through a service and a ClusterPolicy denies that.
 //
-// Kubernetes leaves host-network pods and ICMP undefined. Here a host-network pod counts as its node, so only networks and node
-// selectors match it. Rules without ports allow ICMP. Neighbour discovery, and ICMP errors that belong to a connection, always pass.
+// Kubernetes leaves host-network pods and ICMP undefined. Here a host-network pod counts as its node, so only networks
+// and node selectors match it. Rules without ports allow ICMP. Neighbour discovery, and ICMP errors that belong to a
+// connection, always pass.
 package netpolicy

@@ -18,7 +18,8 @@ type domainAddr struct {
 	addr   netip.Addr
 }
 
-// domainCache holds resolved addresses, each with its own expiry. The caller supplies the time. The zero value is empty.
+// domainCache holds resolved addresses, each with its own expiry. The caller supplies the time. The zero value is
+// empty.
 type domainCache struct {
 	entries  map[domainAddr]*domainEntry
 	byExpiry expiryHeap
@@ -34,7 +35,9 @@ type domainEntry struct {
 func (n *domainCache) isCached(x domainAddr) bool { return n.entries[x] != nil }
 
 // recordAnswer caches a DNS answer, and returns the entries that may have been added or removed.
-func (n *domainCache) recordAnswer(now time.Time, domain string, addrs []netip.Addr, ttl time.Duration) (changed []domainAddr) {
+func (n *domainCache) recordAnswer(
+	now time.Time, domain string, addrs []netip.Addr, ttl time.Duration,
+) (changed []domainAddr) {
 	if n.entries == nil {
 		n.entries = map[domainAddr]*domainEntry{}
 	}

@@ -13,17 +13,23 @@ import (
 
 // allowDomainsOnly restricts the egress of app web to the given domain names.
 func allowDomainsOnly(t testing.TB, names ...string) ClusterPolicy {
-	return ClusterPolicy{Name: "names", Tier: Admin, Subject: ClusterPeer{Namespaces: mustSelector(t, ""), Pods: mustSelector(t, "app=web")}, Egress: []ClusterRule{
-		{Action: Accept, Peers: []ClusterPeer{{DomainNames: names}}},
-		{Action: Deny, Peers: []ClusterPeer{{Networks: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}}}},
-	}}
+	return ClusterPolicy{
+		Name:    "names",
+		Tier:    Admin,
+		Subject: ClusterPeer{Namespaces: mustSelector(t, ""), Pods: mustSelector(t, "app=web")},
+		Egress: []ClusterRule{
+			{Action: Accept, Peers: []ClusterPeer{{DomainNames: names}}},
+			{Action: Deny, Peers: []ClusterPeer{{Networks: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}}}},
+		},
+	}
 }
 
 // An address matches each name until that name's TTL expires, whether the policy or the answer came first.
 func TestNamesAge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tr := newTracker(t, TrackerConfig{})
-		must(t, tr.SetNamespace(clusterparts.Namespace{Name: "a"}), tr.SetPod(testPod("x", "web", "10.0.0.1", "fd00::1")))
+		must(t, tr.SetNamespace(clusterparts.Namespace{Name: "a"}),
+			tr.SetPod(testPod("x", "web", "10.0.0.1", "fd00::1")))
 		start := time.Now()
 		resolved := func(name string, ttl time.Duration, addrs ...string) {
 			t.Helper()
@@ -81,7 +87,9 @@ func TestNamesAreBounded(t *testing.T) {
 		n.recordAnswer(now, "a.example", []netip.Addr{addr(i)}, time.Duration(maxDomainAddrs-i)*time.Minute)
 	}
 	last, more := domainAddr{"a.example", addr(maxDomainAddrs - 1)}, domainAddr{"a.example", addr(maxDomainAddrs)}
-	if changed := n.recordAnswer(now, "a.example", []netip.Addr{more.addr}, time.Hour*24); fmt.Sprint(changed) != fmt.Sprint([]domainAddr{last, more}) || n.isCached(last) || !n.isCached(more) || len(n.entries) != maxDomainAddrs {
+	changed := n.recordAnswer(now, "a.example", []netip.Addr{more.addr}, time.Hour*24)
+	if fmt.Sprint(changed) != fmt.Sprint([]domainAddr{last, more}) || n.isCached(last) || !n.isCached(more) ||
+		len(n.entries) != maxDomainAddrs {
 		t.Errorf("%v, %d", changed, len(n.entries))
 	}
 	if gone := n.removeExpired(now.Add(10 * time.Minute)); len(gone) != 9 || len(n.entries) != maxDomainAddrs-9 {
@@ -89,7 +97,11 @@ func TestNamesAreBounded(t *testing.T) {
 	}
 
 	tr := newTracker(t, TrackerConfig{})
-	for _, err := range []error{tr.Resolved(now, ".", nil, 0), tr.Resolved(now, "a.example", []netip.Addr{{}}, 0), tr.Resolved(now, "a.example", nil, -1)} {
+	for _, err := range []error{
+		tr.Resolved(now, ".", nil, 0),
+		tr.Resolved(now, "a.example", []netip.Addr{{}}, 0),
+		tr.Resolved(now, "a.example", nil, -1),
+	} {
 		if fe := (*clusterparts.FieldError)(nil); !errors.As(err, &fe) {
 			t.Errorf("%v is no FieldError", err)
 		}

@@ -13,15 +13,16 @@ import (
 // elementIndex tracks the kernel's set elements for one snapshot. It finds the changes for another snapshot in time
 // proportional to their difference.
 type elementIndex struct {
-	target           rules.Target
-	state            snapshot // the snapshot that the elements reflect
-	total            int      // number of elements
-	guarded          map[contentID]int
-	inUse            map[contentID]*policyClass // classes with guarded pods
-	members          map[contentID]map[contentID]*identity
-	withNamedPorts   map[contentID]*identity
-	classesByGroup   map[contentID]map[contentID]bool        // classes in use, by the groups that their rules select
-	namedPortClasses map[contentID]bool                      // classes in use with a rule for which namesPortOfAnyPeer holds
+	target         rules.Target
+	state          snapshot // the snapshot that the elements reflect
+	total          int      // number of elements
+	guarded        map[contentID]int
+	inUse          map[contentID]*policyClass // classes with guarded pods
+	members        map[contentID]map[contentID]*identity
+	withNamedPorts map[contentID]*identity
+	classesByGroup map[contentID]map[contentID]bool // classes in use, by the groups that their rules select
+	// classes in use with a rule for which namesPortOfAnyPeer holds.
+	namedPortClasses map[contentID]bool
 	pairs            map[contentID]map[contentID]pairOutcome // by class, then identity
 	ports            map[contentID]*sharedPortSet
 	portIDs          map[string]contentID
@@ -33,9 +34,20 @@ type elementIndex struct {
 
 // newElementIndex returns the index of an empty snapshot.
 func newElementIndex(t rules.Target) *elementIndex {
-	tb := &elementIndex{target: t, guarded: map[contentID]int{}, inUse: map[contentID]*policyClass{}, members: map[contentID]map[contentID]*identity{},
-		withNamedPorts: map[contentID]*identity{}, classesByGroup: map[contentID]map[contentID]bool{}, namedPortClasses: map[contentID]bool{}, pairs: map[contentID]map[contentID]pairOutcome{},
-		ports: map[contentID]*sharedPortSet{}, portIDs: map[string]contentID{}, idle: map[contentID]bool{}, inPod: newInPodIndex(t)}
+	tb := &elementIndex{
+		target:           t,
+		guarded:          map[contentID]int{},
+		inUse:            map[contentID]*policyClass{},
+		members:          map[contentID]map[contentID]*identity{},
+		withNamedPorts:   map[contentID]*identity{},
+		classesByGroup:   map[contentID]map[contentID]bool{},
+		namedPortClasses: map[contentID]bool{},
+		pairs:            map[contentID]map[contentID]pairOutcome{},
+		ports:            map[contentID]*sharedPortSet{},
+		portIDs:          map[string]contentID{},
+		idle:             map[contentID]bool{},
+		inPod:            newInPodIndex(t),
+	}
 	tb.changes = changeRecorder{sets: map[string]*setChanges{}, fresh: true}
 	for _, s := range rules.Sets() {
 		tb.changes.sets[s.Name] = &setChanges{shape: s, added: s.Elements}
@@ -46,7 +58,8 @@ func newElementIndex(t rules.Target) *elementIndex {
 	}
 	sorting.Func(prefixes, netip.Prefix.Compare)
 	for _, p := range outermostPrefixes(prefixes) {
-		tb.changes.addElement(rules.SetPods+nft.FamilyOf(p.Addr()).Suffix, addressRangeElement(p.Addr(), lastAddrOfPrefix(p), ""))
+		tb.changes.addElement(rules.SetPods+nft.FamilyOf(p.Addr()).Suffix,
+			addressRangeElement(p.Addr(), lastAddrOfPrefix(p), ""))
 	}
 	return tb
 }
@@ -99,11 +112,12 @@ func (t *elementIndex) advanceTo(s snapshot) []nft.ElementDelta {
 		}
 	}
 	removed, added := t.updateIdentities(&old.idents, &s.idents)
-	old.classes.Diff(&s.classes, func(n contentID, x refCounted[*policyClass], had bool, y refCounted[*policyClass], has bool) {
-		if !had || !has || !x.v.equal(y.v) || !slices.Equal(x.v.policies, y.v.policies) {
-			stale[n] = true
-		}
-	})
+	old.classes.Diff(&s.classes,
+		func(n contentID, x refCounted[*policyClass], had bool, y refCounted[*policyClass], has bool) {
+			if !had || !has || !x.v.equal(y.v) || !slices.Equal(x.v.policies, y.v.policies) {
+				stale[n] = true
+			}
+		})
 	if t.changes.fresh {
 		t.reservePairs()
 	}
@@ -165,7 +179,10 @@ func (t *elementIndex) updateAddress(a netip.Addr, ep *addressInfo, by int, befo
 			if tier > 0 {
 				earlier = classes[tier-1]
 			}
-			put(rules.ClassSet(directionIndex(d), tierIndex(tier))+suffix, nft.Element{Key: key, Data: encodeIDPair(earlier, n)})
+			put(rules.ClassSet(directionIndex(d), tierIndex(tier))+suffix, nft.Element{
+				Key:  key,
+				Data: encodeIDPair(earlier, n),
+			})
 			if _, known := before[n]; !known {
 				before[n] = t.guarded[n]
 			}
@@ -176,7 +193,9 @@ func (t *elementIndex) updateAddress(a netip.Addr, ep *addressInfo, by int, befo
 }
 
 // updateIdentities updates the indexes of identities, and returns the difference.
-func (t *elementIndex) updateIdentities(old, now *persistentMap[contentID, refCounted[*identity]]) (removed, added []*identity) {
+func (t *elementIndex) updateIdentities(
+	old, now *persistentMap[contentID, refCounted[*identity]],
+) (removed, added []*identity) {
 	old.Diff(now, func(_ contentID, x refCounted[*identity], had bool, y refCounted[*identity], has bool) {
 		if had && has && x.v.equal(y.v) {
 			return

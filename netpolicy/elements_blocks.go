@@ -9,14 +9,16 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
-// The kernel does not change the interval maps of IP blocks at the same moment as the epoch and the other sets. So they only change
-// in ways that alter no verdict. Addresses whose identity changes move to a temporary identity that has the outcomes of their old
-// one. The transaction that switches the policies gives it the outcomes of their new one, to which they then move.
+// The kernel does not change the interval maps of IP blocks at the same moment as the epoch and the other sets. So they
+// only change in ways that alter no verdict. Addresses whose identity changes move to a temporary identity that has the
+// outcomes of their old one. The transaction that switches the policies gives it the outcomes of their new one, to
+// which they then move.
 
 // temporaryIDs lists, by identity, the temporary identities that have its outcomes.
 type temporaryIDs map[contentID][]contentID
 
-// advanceInSteps is advanceTo for a table that is in force. It also returns the nft.Delta.Steps, if the change needs any.
+// advanceInSteps is advanceTo for a table that is in force. It also returns the nft.Delta.Steps, if the change needs
+// any.
 func (t *elementIndex) advanceInSteps(s snapshot) (change []nft.ElementDelta, steps [][]nft.ElementDelta) {
 	old := t.state
 	if old.blocks == s.blocks {
@@ -30,7 +32,10 @@ func (t *elementIndex) advanceInSteps(s snapshot) (change []nft.ElementDelta, st
 	}
 	after := t.copyOutcomes(ofNew)
 	blocks := between.elementsBySet()
-	swap := slices.DeleteFunc(slices.Clone(change), func(d nft.ElementDelta) bool { _, ok := blocks[d.Set.Name]; return ok })
+	swap := slices.DeleteFunc(slices.Clone(change), func(d nft.ElementDelta) bool {
+		_, ok := blocks[d.Set.Name]
+		return ok
+	})
 	return change, [][]nft.ElementDelta{
 		t.diffSets(nil, before),
 		t.diffSets(old.blocks.elementsBySet(), blocks),
@@ -77,7 +82,8 @@ func unusedIdentityAfter(n contentID, old, now *snapshot) contentID {
 	}
 }
 
-// copyOutcomes returns, sorted and by set, the elements that give temporary identities the current outcomes of their originals.
+// copyOutcomes returns, sorted and by set, the elements that give temporary identities the current outcomes of their
+// originals.
 func (t *elementIndex) copyOutcomes(ids temporaryIDs) map[string][]nft.Element {
 	sets := map[string][]nft.Element{}
 	for class, outcomes := range t.pairs {

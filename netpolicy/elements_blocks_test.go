@@ -10,7 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
-// Of the steps that change IP blocks, only the middle one alters verdicts, and the last leaves the table of the new policies.
+// Of the steps that change IP blocks, only the middle one alters verdicts, and the last leaves the table of the new
+// policies.
 func TestStepsOfBlocksKeepVerdicts(t *testing.T) {
 	for seed := range scale.Seeds(t, 200) {
 		g := newGenerator(seed)

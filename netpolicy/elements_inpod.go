@@ -22,7 +22,10 @@ func newInPodIndex(t rules.Target) *inPodIndex {
 }
 
 func identityElement(a netip.Addr, egress, ident contentID) (set string, e nft.Element) {
-	return rules.SetIdentity + nft.FamilyOf(a).Suffix, nft.Element{Key: encodeAddrKey(a), Data: encodeIDPair(egress, ident)}
+	return rules.SetIdentity + nft.FamilyOf(a).Suffix, nft.Element{
+		Key:  encodeAddrKey(a),
+		Data: encodeIDPair(egress, ident),
+	}
 }
 
 // updateInPodPeer adds (by = 1) or removes (by = -1) an address.
@@ -58,8 +61,8 @@ func (t *elementIndex) countMention(ident contentID, by int) {
 	}
 }
 
-// updateNodeAddresses updates the addresses of the pods' nodes, which always reach them. A node's own table does not need
-// them, because it does not filter the output hook.
+// updateNodeAddresses updates the addresses of the pods' nodes, which always reach them. A node's own table does not
+// need them, because it does not filter the output hook.
 func (t *elementIndex) updateNodeAddresses(old *snapshot) {
 	was, is := old.nodeAddressesOf(t.target.Pods), t.state.nodeAddressesOf(t.target.Pods)
 	for a := range was {

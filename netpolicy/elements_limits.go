@@ -41,8 +41,8 @@ func (t *elementIndex) updateLimitList(e nft.Element, old, now contentID) {
 	}
 }
 
-// internLimitList returns the ID of a map from ports to token buckets, with one bucket per rule. It returns 0 for an empty
-// list.
+// internLimitList returns the ID of a map from ports to token buckets, with one bucket per rule. It returns 0 for an
+// empty list.
 func (t *elementIndex) internLimitList(list []limitedInterval) contentID {
 	if len(list) == 0 {
 		return 0
@@ -51,7 +51,8 @@ func (t *elementIndex) internLimitList(list []limitedInterval) contentID {
 	buckets := make([]contentID, len(list))
 	for i, x := range list {
 		r := x.by
-		buckets[i] = t.internElements("bucket "+r.policy.key+" "+strconv.Itoa(int(r.direction))+" "+strconv.Itoa(r.index)+" "+strconv.Itoa(int(x.by.limit)), 0, func(n contentID) []nft.Element {
+		buckets[i] = t.internElements("bucket "+r.policy.key+" "+strconv.Itoa(int(r.direction))+" "+
+			strconv.Itoa(r.index)+" "+strconv.Itoa(int(x.by.limit)), 0, func(n contentID) []nft.Element {
 			return []nft.Element{{Key: encodeID(n), Data: nft.U32(x.by.limit)}}
 		})
 		h.writeUint32(x.lo)

@@ -9,12 +9,12 @@ import (
 )
 
 // pairOutcome is what a class decides for an identity. It holds the IDs of the ports passed to the next tier (0 in the
-// standard tier), of the allowed ports (0: none), and of a limit list (0: none). If passed and allowed are both 0 there is
-// no element, and the outcome for any peer applies.
+// standard tier), of the allowed ports (0: none), and of a limit list (0: none). If passed and allowed are both 0 there
+// is no element, and the outcome for any peer applies.
 type pairOutcome struct{ passed, allowed, limited contentID }
 
-// mapName returns the kernel map for o. The standard tier, which has most elements, has a map of its own, because for each
-// new element the kernel validates every rule that uses the map.
+// mapName returns the kernel map for o. The standard tier, which has most elements, has a map of its own, because for
+// each new element the kernel validates every rule that uses the map.
 func (o pairOutcome) mapName() string {
 	if o.passed == 0 {
 		return rules.SetPairs
@@ -108,14 +108,14 @@ func (t *elementIndex) reservePairs() {
 	t.changes.sets[rules.SetPairs].added = make([]nft.Element, 0, min(n, maxReserved))
 }
 
-// namesPortOfAnyPeer reports whether r matches egress to a named port of any peer. Such a rule singles out every identity
-// with named ports.
+// namesPortOfAnyPeer reports whether r matches egress to a named port of any peer. Such a rule singles out every
+// identity with named ports.
 func (r *compiledRule) namesPortOfAnyPeer() bool {
 	return r.direction == dirEgress && r.anyPeer && len(r.portNames) > 0
 }
 
-// classOutcomes returns the outcome for each identity that the rules of x mention, and for any peer. Identities matched by
-// the same rules share one evaluation.
+// classOutcomes returns the outcome for each identity that the rules of x mention, and for any peer. Identities matched
+// by the same rules share one evaluation.
 func (t *elementIndex) classOutcomes(x *policyClass) map[contentID]pairOutcome {
 	var classRules []*compiledRule
 	var general []uint32 // rules for any peer
@@ -168,7 +168,8 @@ func (t *elementIndex) classOutcomes(x *policyClass) map[contentID]pairOutcome {
 			text = binary.BigEndian.AppendUint32(text, r)
 		}
 		o, ok := known[string(text)]
-		if shared := x.direction == dirIngress || len(peer.ports) == 0; !ok || !shared { // named ports differ from peer to peer
+		if shared := x.direction == dirIngress || len(peer.ports) == 0; !ok || !shared {
+			// named ports differ from peer to peer.
 			matching := make([]*compiledRule, len(list))
 			for i, r := range list {
 				matching[i] = classRules[r]
@@ -220,7 +221,8 @@ func (t *elementIndex) outcomeOfRules(x *policyClass, rules []*compiledRule, pee
 		return pairOutcome{allowed: t.internNonEmptyPorts(mergeIntervals(all)), limited: t.internLimitList(limited)}
 	}
 	accepted, passed, limited := applyOrderedRules(rules, named)
-	return pairOutcome{t.internPorts(passed), t.internNonEmptyPorts(accepted), t.internLimitList(limited)} // an empty passed set needs an ID too
+	// An empty passed set needs an ID too.
+	return pairOutcome{t.internPorts(passed), t.internNonEmptyPorts(accepted), t.internLimitList(limited)}
 }
 
 // setOutcome replaces the elements of a (class, identity) pair.
@@ -269,7 +271,8 @@ func (t *elementIndex) replacePairElements(class, peer contentID, old, now pairO
 	}
 }
 
-// referenceOutcome takes (by = 1) or drops (by = -1) references to the port sets of o, and returns its encoded map value.
+// referenceOutcome takes (by = 1) or drops (by = -1) references to the port sets of o, and returns its encoded map
+// value.
 func (t *elementIndex) referenceOutcome(o pairOutcome, by int) string {
 	for _, n := range [...]contentID{o.passed, o.allowed} {
 		if n == 0 {
@@ -285,7 +288,9 @@ func (t *elementIndex) referenceOutcome(o pairOutcome, by int) string {
 
 // applyOrderedRules evaluates rules by first match. It returns the ports that are accepted, left to the next tier, and
 // accepted up to a limit.
-func applyOrderedRules(rules []*compiledRule, named []namedPort) (accepted, passed []portInterval, limited []limitedInterval) {
+func applyOrderedRules(
+	rules []*compiledRule, named []namedPort,
+) (accepted, passed []portInterval, limited []limitedInterval) {
 	rest := wholePortSpace
 	for _, r := range rules {
 		left := subtractIntervals(rest, r.portIntervals(named))

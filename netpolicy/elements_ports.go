@@ -83,9 +83,11 @@ func (t *elementIndex) internPorts(all []portInterval) contentID {
 	return t.internElements(string(h.b), n, func(n contentID) []nft.Element { return portElements(n, all) })
 }
 
-// internElements returns the ID of the sharedPortSet with this canonical text, which it creates if necessary. A new set gets
-// the ID n, or a hash if n is 0.
-func (t *elementIndex) internElements(text string, n contentID, elements func(contentID) []nft.Element, uses ...contentID) contentID {
+// internElements returns the ID of the sharedPortSet with this canonical text, which it creates if necessary. A new set
+// gets the ID n, or a hash if n is 0.
+func (t *elementIndex) internElements(
+	text string, n contentID, elements func(contentID) []nft.Element, uses ...contentID,
+) contentID {
 	if n, ok := t.portIDs[text]; ok {
 		return n
 	}

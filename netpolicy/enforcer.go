@@ -21,49 +21,51 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
-// Config configures an Enforcer. The zero value guards all pods whose packets are forwarded by the calling thread's network
-// namespace.
+// Config configures an Enforcer. The zero value guards all pods whose packets are forwarded by the calling thread's
+// network namespace.
 type Config struct {
-	// Node is the name of this node. Only its pods are guarded; other nodes guard their own. Default: all pods are guarded.
-	// See ErrUnknownNode and Stats.Guarded.
+	// Node is the name of this node. Only its pods are guarded; other nodes guard their own. Default: all pods are
+	// guarded. See ErrUnknownNode and Stats.Guarded.
 	//
-	// A packet from a guarded pod's address is dropped as spoofed unless it arrives through the interface that the route to
-	// the pod uses. So a pod cannot send before the node has a route to it.
+	// A packet from a guarded pod's address is dropped as spoofed unless it arrives through the interface that the
+	// route to the pod uses. So a pod cannot send before the node has a route to it.
 	Node string
-	// NetNS is the path of the network namespace whose packets are filtered (/run/netns/x, /proc/self/fd/7). Default: that
-	// of the thread that calls Open.
+	// NetNS is the path of the network namespace whose packets are filtered (/run/netns/x, /proc/self/fd/7). Default:
+	// that of the thread that calls Open.
 	NetNS string
-	// Pods lists, as namespace/name, the pods whose own network namespace NetNS is. Only these are then guarded, regardless
-	// of Node, as their packets leave and enter. Traffic within the namespace passes. Other packets are dropped unless they
-	// are from or to an address of these pods, so nothing passes until the policies contain the pods. The Enforcer keeps the
-	// namespace alive until Close. Default: NetNS is that of a node, which forwards for pods.
+	// Pods lists, as namespace/name, the pods whose own network namespace NetNS is. Only these are then guarded,
+	// regardless of Node, as their packets leave and enter. Traffic within the namespace passes. Other packets are
+	// dropped unless they are from or to an address of these pods, so nothing passes until the policies contain the
+	// pods. The Enforcer keeps the namespace alive until Close. Default: NetNS is that of a node, which forwards for
+	// pods.
 	Pods []string
 	// Table is the name of the nftables table (family inet), 1 to 100 letters, digits, '-' and '_'; it belongs to one
 	// Enforcer at a time. Default: clusterparts-policy.
 	Table string
-	// PodPrefixes are networks reserved for pods. Packets from or to an address in them that no pod has are dropped. List
-	// only this node's prefixes, because those of other nodes include their bridge and tunnel addresses. It cannot be
-	// combined with Pods. Default: none.
+	// PodPrefixes are networks reserved for pods. Packets from or to an address in them that no pod has are dropped.
+	// List only this node's prefixes, because those of other nodes include their bridge and tunnel addresses. It cannot
+	// be combined with Pods. Default: none.
 	PodPrefixes []netip.Prefix
-	// Cut terminates established flows that new policies forbid: both ends of a TCP flow get a reset on their next packet,
-	// and packets of other protocols are dropped. It reads the whole conntrack table after each change. Default: such flows
-	// continue.
+	// Cut terminates established flows that new policies forbid: both ends of a TCP flow get a reset on their next
+	// packet, and packets of other protocols are dropped. It reads the whole conntrack table after each change.
+	// Default: such flows continue.
 	Cut bool
 	// LogDenied makes the kernel log denied packets, which Denied reads. Default: they are only counted.
 	LogDenied bool
-	// DryRun lets denied packets pass, but counts and (with LogDenied) logs them as if they were dropped. This applies to
-	// the first packet of each connection. Stats.Cut counts the flows that Cut would terminate.
+	// DryRun lets denied packets pass, but counts and (with LogDenied) logs them as if they were dropped. This applies
+	// to the first packet of each connection. Stats.Cut counts the flows that Cut would terminate.
 	DryRun bool
 	// NameGrace extends the TTL passed to Resolved, for clients that cache addresses too long. Default: 0.
 	NameGrace time.Duration
-	// OnClose determines what Close does with the table. Default: Keep, because removing the rules would leave every pod
-	// open during each restart and upgrade. (A service proxy protects nothing, so it removes its rules by default.)
+	// OnClose determines what Close does with the table. Default: Keep, because removing the rules would leave every
+	// pod open during each restart and upgrade. (A service proxy protects nothing, so it removes its rules by default.)
 	OnClose OnClose
-	// VerifyEvery is how often the kernel's table is read back and repaired if another program changed it; at least 1 s. A
-	// deleted table, as after "nft flush ruleset", is restored within a second or two regardless. A negative value disables
-	// both checks. Default: 5 minutes.
+	// VerifyEvery is how often the kernel's table is read back and repaired if another program changed it; at least 1
+	// s. A deleted table, as after "nft flush ruleset", is restored within a second or two regardless. A negative value
+	// disables both checks. Default: 5 minutes.
 	VerifyEvery time.Duration
-	// Logger receives a line for each repair, each problem of the host, and each change that the kernel rejects. Default: none.
+	// Logger receives a line for each repair, each problem of the host, and each change that the kernel rejects.
+	// Default: none.
 	Logger *slog.Logger
 }
 
@@ -80,8 +82,8 @@ const (
 // incomplete.
 var ErrNotSynced = errors.New("netpolicy: the policies come from a tracker that is not synced yet")
 
-// ErrInUse is returned by Open if another Enforcer, in any process, owns the same table in the same network namespace. The
-// table is released by Close, or when the owning process ends for any reason.
+// ErrInUse is returned by Open if another Enforcer, in any process, owns the same table in the same network namespace.
+// The table is released by Close, or when the owning process ends for any reason.
 var ErrInUse = nft.ErrInUse
 
 // Stats holds an Enforcer's gauges and counters.
@@ -101,14 +103,15 @@ type Stats struct {
 	Selected     int // guarded pods to which a policy applies; the others are open
 	UnreadLabels int // guarded pods with metadata in Pod.Unread; a policy may miss them, so each is logged
 
-	// HostProblems counts what the host lacks for the rules to have their effect. It is checked by Open, when the needs change,
-	// and every 30 s, or every VerifyEvery if that is shorter. See the package comment.
+	// HostProblems counts what the host lacks for the rules to have their effect. It is checked by Open, when the needs
+	// change, and every 30 s, or every VerifyEvery if that is shorter. See the package comment.
 	HostProblems int
 	HostWarnings string // a line for each, such as "net.ipv4.ip_forward: is 0, …"
 }
 
-// Enforcer keeps an nftables table in sync with policies. A table left by an earlier process stays in force until the first
-// Apply, or the first snapshot in Follow, which changes only what differs. All methods are safe for concurrent use.
+// Enforcer keeps an nftables table in sync with policies. A table left by an earlier process stays in force until the
+// first Apply, or the first snapshot in Follow, which changes only what differs. All methods are safe for concurrent
+// use.
 type Enforcer struct {
 	cfg         Config
 	target      Target // PodPrefixes changes under both the table's lock and mu
@@ -140,9 +143,9 @@ type Enforcer struct {
 	stats         Stats
 }
 
-// Open validates the configuration, has the kernel try the rules, and checks the host (see Stats). It changes no rules. The
-// error holds a *clusterparts.FieldError for each invalid field, or matches errors.ErrUnsupported (the kernel lacks a feature),
-// os.ErrPermission or ErrInUse.
+// Open validates the configuration, has the kernel try the rules, and checks the host (see Stats). It changes no rules.
+// The error holds a *clusterparts.FieldError for each invalid field, or matches errors.ErrUnsupported (the kernel lacks
+// a feature), os.ErrPermission or ErrInUse.
 func Open(cfg Config) (*Enforcer, error) {
 	cfg.Table = cmp.Or(cfg.Table, nft.PolicyTable)
 	c := nft.OwnerConfig{Component: "netpolicy", NetNS: cfg.NetNS, Table: cfg.Table, Conntrack: cfg.Cut,
@@ -164,7 +167,14 @@ func Open(cfg Config) (*Enforcer, error) {
 	if err := f.Err(); err != nil {
 		return nil, err
 	}
-	target := Target{Node: cfg.Node, Pods: slices.Clone(cfg.Pods), Table: cfg.Table, PodPrefixes: slices.Clone(cfg.PodPrefixes), LogDenied: cfg.LogDenied, DryRun: cfg.DryRun}
+	target := Target{
+		Node:        cfg.Node,
+		Pods:        slices.Clone(cfg.Pods),
+		Table:       cfg.Table,
+		PodPrefixes: slices.Clone(cfg.PodPrefixes),
+		LogDenied:   cfg.LogDenied,
+		DryRun:      cfg.DryRun,
+	}
 	sourceCheck := rules.SourceCheckFor(nft.RunningKernel())
 	c.Trial = snapshot{}.compilePlan(rules.Target(target), sourceCheck)
 	owner, err := nft.OpenOwner(c)
@@ -172,12 +182,13 @@ func Open(cfg Config) (*Enforcer, error) {
 		return nil, fmt.Errorf("netpolicy: opening: %w", err)
 	}
 	e := &Enforcer{
-		cfg:          cfg,
-		target:       target,
-		sourceCheck:  sourceCheck,
-		owner:        owner,
-		pins:         map[string]pinnedPod{},
-		unreadLogged: validation.NewRejections(owner.Log, "netpolicy: labels of a guarded pod may be missing, so it may escape its policies"),
+		cfg:         cfg,
+		target:      target,
+		sourceCheck: sourceCheck,
+		owner:       owner,
+		pins:        map[string]pinnedPod{},
+		unreadLogged: validation.NewRejections(owner.Log,
+			"netpolicy: labels of a guarded pod may be missing, so it may escape its policies"),
 	}
 	if cfg.Cut {
 		e.expiredNames = map[domainAddr]bool{}
@@ -211,9 +222,9 @@ func (e *Enforcer) Done() <-chan struct{} { return e.owner.Done() }
 // Err returns nil until Done is closed, and then an error that matches clusterparts.ErrClosed.
 func (e *Enforcer) Err() error { return e.owner.Err() }
 
-// Apply enforces p and returns once it is in force. Only the difference is written: in place if it fits a transaction, and
-// otherwise by switching to a new generation of the table. Either way each packet sees the old rules or the new ones. Pods
-// from Add stay until p contains them.
+// Apply enforces p and returns once it is in force. Only the difference is written: in place if it fits a transaction,
+// and otherwise by switching to a new generation of the table. Either way each packet sees the old rules or the new
+// ones. Pods from Add stay until p contains them.
 func (e *Enforcer) Apply(ctx context.Context, p *Policies) error {
 	ctx, end, err := e.owner.BeginCall(ctx)
 	if err != nil {
@@ -248,9 +259,9 @@ func (e *Enforcer) applyPolicies(ctx context.Context, p *Policies) error {
 	return e.commitUpTo(ctx, seq)
 }
 
-// Follow enforces the policies of t until ctx ends, and then returns nil. It changes nothing before t is synced. Changes
-// that the kernel rejects are retried with backoff. Follow returns an error only if retrying cannot help: the process lacks
-// permission, the kernel lacks support, the node is unknown (ErrUnknownNode), or the Enforcer was closed.
+// Follow enforces the policies of t until ctx ends, and then returns nil. It changes nothing before t is synced.
+// Changes that the kernel rejects are retried with backoff. Follow returns an error only if retrying cannot help: the
+// process lacks permission, the kernel lacks support, the node is unknown (ErrUnknownNode), or the Enforcer was closed.
 func (e *Enforcer) Follow(ctx context.Context, t *Tracker) error {
 	run, end, err := e.owner.BeginCall(ctx)
 	if err != nil {
@@ -265,7 +276,8 @@ func (e *Enforcer) Follow(ctx context.Context, t *Tracker) error {
 			return nil
 		case run.Err() != nil:
 			return context.Cause(run)
-		case errors.Is(err, os.ErrPermission) || errors.Is(err, errors.ErrUnsupported) || errors.Is(err, ErrUnknownNode):
+		case errors.Is(err, os.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
+			errors.Is(err, ErrUnknownNode):
 			return err
 		case applied:
 			backoff.Reset()
@@ -273,14 +285,15 @@ func (e *Enforcer) Follow(ctx context.Context, t *Tracker) error {
 		}
 		if reason := fmt.Sprint(err); reason != last {
 			last = reason
-			e.owner.Log.Error("netpolicy: applying policies failed; the previous ones stay in force", "table", e.cfg.Table, "error", err)
+			e.owner.Log.Error("netpolicy: applying policies failed; the previous ones stay in force",
+				"table", e.cfg.Table, "error", err)
 		}
 		retry.Sleep(run, backoff.Next())
 	}
 }
 
-// followUntilError applies the snapshots of t, and reports whether any took effect. It starts with the latest, which may no
-// longer have what the kernel rejected before.
+// followUntilError applies the snapshots of t, and reports whether any took effect. It starts with the latest, which
+// may no longer have what the kernel rejected before.
 func (e *Enforcer) followUntilError(ctx context.Context, t *Tracker) (applied bool, _ error) {
 	for ev, err := range t.Watch(ctx) {
 		if err == nil && ev.Op == clusterparts.Put {
@@ -300,8 +313,8 @@ func (e *Enforcer) followUntilError(ctx context.Context, t *Tracker) (applied bo
 	return applied, ctx.Err()
 }
 
-// WaitRevision waits until policies of revision rev or later are in force; 0 waits for any. It fails with ctx's error or
-// clusterparts.ErrClosed.
+// WaitRevision waits until policies of revision rev or later are in force; 0 waits for any. It fails with ctx's error
+// or clusterparts.ErrClosed.
 func (e *Enforcer) WaitRevision(ctx context.Context, rev uint64) error {
 	return e.owner.Revision.Wait(ctx, rev)
 }

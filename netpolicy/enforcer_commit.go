@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
-// commitUpTo writes the current desired state to the kernel, unless another caller has already committed seq. Concurrent
-// callers thus share one transaction.
+// commitUpTo writes the current desired state to the kernel, unless another caller has already committed seq.
+// Concurrent callers thus share one transaction.
 func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 	if e.isApplied(seq) { // avoid waiting for the table's lock
 		return nil
@@ -36,7 +36,8 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 
 	p := e.overlayPinsAndNames(base, pods, inputsChanged)
 	d, err := e.writeToKernel(ctx, p)
-	// Changes of domain names alone never cut flows. But new policies may forbid an expired name, which does not show in d.
+	// Changes of domain names alone never cut flows. But new policies may forbid an expired name, which does not show
+	// in d.
 	e.cutPending = e.cutPending || err == nil && inputsChanged && (expired || !d.Empty())
 	if err == nil && e.cutPending && e.owner.Conntrack != nil {
 		if err = e.cutForbiddenFlows(ctx, p); err == nil {
@@ -72,8 +73,8 @@ func (e *Enforcer) isApplied(count uint64) bool {
 	return e.appliedSeq >= count
 }
 
-// overlayPinsAndNames returns base plus pods and the cached domain names. If possible it updates the last overlay, so that
-// the cost is proportional to the change.
+// overlayPinsAndNames returns base plus pods and the cached domain names. If possible it updates the last overlay, so
+// that the cost is proportional to the change.
 func (e *Enforcer) overlayPinsAndNames(base *Policies, pods []clusterparts.Pod, inputsChanged bool) *Policies {
 	e.mu.Lock()
 	overlay, from := e.applied, e.base
@@ -109,7 +110,8 @@ func (e *Enforcer) writeToKernel(ctx context.Context, p *Policies) (*nft.Delta, 
 		var plan *nft.Plan
 		plan, e.elements = snapshotOf(p).compileUnsorted(rules.Target(e.target), e.sourceCheck)
 		want = sync.OnceValue(func() *nft.Plan { return sortPlan(plan) })
-		if missing, _ := e.owner.Conn.TableMissing(ctx); missing && !e.owner.NeedsSync() { // only a comparison needs the order
+		if missing, _ := e.owner.Conn.TableMissing(ctx); missing && !e.owner.NeedsSync() {
+			// Only a comparison needs the order.
 			d = nft.Diff(nil, plan)
 		}
 	} else {

@@ -13,8 +13,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// After concurrent calls, some of them cancelled, the kernel holds exactly the last policies, the pinned pods and the cached
-// names.
+// After concurrent calls, some of them cancelled, the kernel holds exactly the last policies, the pinned pods and the
+// cached names.
 func TestConcurrentCalls(t *testing.T) {
 	t.Parallel()
 	for seed := range scale.Seeds(t, 2) {
@@ -71,7 +71,8 @@ func TestConcurrentCalls(t *testing.T) {
 		for n := range uint64(2) {
 			caller(3+n, func(ctx context.Context, g *generator) error {
 				for x := range g.resolved() {
-					if err := e.Resolved(ctx, x.domain, []netip.Addr{x.addr}, time.Duration(g.IntN(2))*time.Hour); err != nil {
+					err := e.Resolved(ctx, x.domain, []netip.Addr{x.addr}, time.Duration(g.IntN(2))*time.Hour)
+					if err != nil {
 						return err
 					}
 				}

@@ -11,20 +11,21 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
-// Count is a number of packets and their bytes. For an allowed flow it covers only the packets before the first reply; later
-// ones are not evaluated.
+// Count is a number of packets and their bytes. For an allowed flow it covers only the packets before the first reply;
+// later ones are not evaluated.
 type Count struct{ Packets, Bytes uint64 }
 
 func (c *Count) add(d Count) { c.Packets += d.Packets; c.Bytes += d.Bytes }
 
-// Counters holds the kernel's counts since the table was created, or last rebuilt because a change was too large for one
-// transaction, or because a restart or repair found other IP blocks or PodPrefixes.
+// Counters holds the kernel's counts since the table was created, or last rebuilt because a change was too large for
+// one transaction, or because a restart or repair found other IP blocks or PodPrefixes.
 type Counters struct {
 	Egress, Ingress DirectionCount
-	Unknown         Count // dropped: from or to an address in PodPrefixes that no pod has, or inside a pod none of Config.Pods
-	Spoofed         Count // dropped: from a pod's address, but not through the interface that routes to the pod
-	Cut             Count // dropped or reset: flows that a new policy forbids
-	ByPolicies      []PolicyCount
+	// Dropped: from or to an address in PodPrefixes that no pod has, or inside a pod none of Config.Pods.
+	Unknown    Count
+	Spoofed    Count // dropped: from a pod's address, but not through the interface that routes to the pod
+	Cut        Count // dropped or reset: flows that a new policy forbids
+	ByPolicies []PolicyCount
 }
 
 // DirectionCount counts the packets of isolated pods in one direction.
@@ -33,9 +34,9 @@ type DirectionCount struct {
 	Limited         Count // dropped for exceeding a rule's limit
 }
 
-// PolicyCount counts the packets that one combination of a tier's policies has denied, over all pods that it applies to.
-// There are no counts per rule, because the kernel only holds the combined result; [Policies.Allowed] names the rule for a
-// given flow.
+// PolicyCount counts the packets that one combination of a tier's policies has denied, over all pods that it applies
+// to. There are no counts per rule, because the kernel only holds the combined result; [Policies.Allowed] names the
+// rule for a given flow.
 type PolicyCount struct {
 	Direction Direction
 	Policies  []RuleRef
@@ -102,8 +103,9 @@ func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 		all.ByPolicies = append(all.ByPolicies, c)
 	}
 	sorting.Func(all.ByPolicies, func(a, b PolicyCount) int {
-		return cmp.Or(strings.Compare(string(a.Direction), string(b.Direction)), slices.CompareFunc(a.Policies, b.Policies,
-			func(r, s RuleRef) int { return strings.Compare(r.Object, s.Object) }))
+		return cmp.Or(strings.Compare(string(a.Direction), string(b.Direction)),
+			slices.CompareFunc(a.Policies, b.Policies,
+				func(r, s RuleRef) int { return strings.Compare(r.Object, s.Object) }))
 	})
 	return all, nil
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
-// cutForbiddenFlows marks the conntrack entries that p forbids, and unmarks those that it allows again. The table resets or
-// drops packets of marked flows.
+// cutForbiddenFlows marks the conntrack entries that p forbids, and unmarks those that it allows again. The table
+// resets or drops packets of marked flows.
 func (e *Enforcer) cutForbiddenFlows(ctx context.Context, p *Policies) error {
 	flows, err := e.owner.Conntrack.AllFlows(ctx)
 	if err != nil {
@@ -44,8 +44,8 @@ func (e *Enforcer) cutForbiddenFlows(ctx context.Context, p *Policies) error {
 	return nil
 }
 
-// withExpiredNames returns p plus the expired domain names whose addresses still have flows, so that expiry never cuts a
-// flow.
+// withExpiredNames returns p plus the expired domain names whose addresses still have flows, so that expiry never cuts
+// a flow.
 func (e *Enforcer) withExpiredNames(p *Policies, flows []conntrack.Flow) *Policies {
 	used := map[netip.Addr]bool{}
 	for _, f := range flows {
@@ -57,7 +57,8 @@ func (e *Enforcer) withExpiredNames(p *Policies, flows []conntrack.Flow) *Polici
 	expired := maps.Clone(e.expiredNames)
 	e.mu.Unlock()
 	if domains := snapshotOf(p).domainPatterns(); first && len(domains) > 0 {
-		// The names that an earlier process resolved are lost, so its flows may have used any name that a rule mentions.
+		// The names that an earlier process resolved are lost, so its flows may have used any name that a rule
+		// mentions.
 		for _, f := range flows {
 			for i := 0; i < len(domains) && p.forbidsFlow(e.target, f); i++ {
 				expired[domainAddr{domains[i], canonicalAddr(f.Reply.Src.Addr())}] = true
@@ -70,12 +71,13 @@ func (e *Enforcer) withExpiredNames(p *Policies, flows []conntrack.Flow) *Polici
 	return p.withOverlay(nil, expired)
 }
 
-// forbidsFlow reports whether the policies of a guarded end forbid f. Like the first packet, it is evaluated by its original
-// source and its destination after DNAT, which is the source of the replies.
+// forbidsFlow reports whether the policies of a guarded end forbid f. Like the first packet, it is evaluated by its
+// original source and its destination after DNAT, which is the source of the replies.
 func (p *Policies) forbidsFlow(t Target, f conntrack.Flow) bool {
 	flow := Flow{Src: f.Orig.Src, Dst: f.Reply.Src, Proto: protocolOfNumber(f.Orig.Proto), Service: true}
 	d := p.Allowed(flow)
-	return !d.Egress.Allows() && p.isGuardedAt(t, flow.Src.Addr()) || !d.Ingress.Allows() && p.isGuardedAt(t, flow.Dst.Addr())
+	return !d.Egress.Allows() && p.isGuardedAt(t, flow.Src.Addr()) ||
+		!d.Ingress.Allows() && p.isGuardedAt(t, flow.Dst.Addr())
 }
 
 // isGuardedAt reports whether t enforces the policies of the pod at a.

@@ -15,7 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
 
-// An established flow that a new policy forbids survives by default. With Cut, both TCP ends are reset and UDP is blocked.
+// An established flow that a new policy forbids survives by default. With Cut, both TCP ends are reset and UDP is
+// blocked.
 func TestCut(t *testing.T) {
 	t.Parallel()
 	for i := range 4 {
@@ -79,7 +80,8 @@ func TestCut(t *testing.T) {
 				_, _ = far.Write([]byte("x"))
 				for name, c := range map[string]net.Conn{"client": tcp, "server": far} {
 					_ = c.SetReadDeadline(time.Now().Add(patience))
-					if _, err := c.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, io.EOF) {
+					_, err := c.Read(make([]byte, 1))
+					if err == nil || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, io.EOF) {
 						t.Errorf("%s: %v, want a reset", name, err)
 					}
 				}
@@ -98,8 +100,8 @@ func TestCut(t *testing.T) {
 	}
 }
 
-// For traffic to a VIP, policies see the chosen pod and the real client: they apply after DNAT and before masquerading. A
-// pod can reach itself through a service.
+// For traffic to a VIP, policies see the chosen pod and the real client: they apply after DNAT and before masquerading.
+// A pod can reach itself through a service.
 func TestThroughVIP(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -108,9 +110,16 @@ func TestThroughVIP(t *testing.T) {
 	s.must(err)
 	defer proxy.Close()
 	_, err = proxy.Sync(t.Context(), &nft.Plan{Table: "vip", Chains: []nft.Chain{
-		{Name: "dnat", Type: nft.Nat, Hook: nft.Prerouting, Priority: nft.PriorityDNAT, Rules: []nft.Rule{{ID: "vip", Exprs: append(nft.IPv4.Match(),
-			nft.IPv4.DstAddr(nft.R1), nft.Compare(nft.Eq, nft.R1, string(nft.Bytes(nil).Addr(vip))),
-			nft.LoadData(nft.R2, string(nft.Bytes(nil).Addr(addrs4[16]))), nft.LoadData(nft.R3, nft.U16(80)), nft.IPv4.DNAT(nft.R2, nft.R3))}}},
+		{
+			Name:     "dnat",
+			Type:     nft.Nat,
+			Hook:     nft.Prerouting,
+			Priority: nft.PriorityDNAT,
+			Rules: []nft.Rule{{ID: "vip", Exprs: append(nft.IPv4.Match(),
+				nft.IPv4.DstAddr(nft.R1), nft.Compare(nft.Eq, nft.R1, string(nft.Bytes(nil).Addr(vip))),
+				nft.LoadData(nft.R2, string(nft.Bytes(nil).Addr(addrs4[16]))), nft.LoadData(nft.R3, nft.U16(80)),
+				nft.IPv4.DNAT(nft.R2, nft.R3))}},
+		},
 		{Name: "snat", Type: nft.Nat, Hook: nft.Postrouting, Priority: nft.PrioritySNAT, Rules: []nft.Rule{{ID: "all", Exprs: []nft.Expr{nft.Masquerade}}}},
 	}})
 	s.must(err)
@@ -140,7 +149,10 @@ func TestThroughVIP(t *testing.T) {
 	// A ClusterPolicy can deny hairpin traffic, which a NetworkPolicy always allows.
 	deny := ClusterPolicy{Name: "no", Tier: Admin, Subject: ClusterPeer{Namespaces: mustSelector(t, "")},
 		Ingress: []ClusterRule{{Action: Deny, Peers: []ClusterPeer{{Namespaces: mustSelector(t, "")}}}}}
-	s.must(e.Apply(t.Context(), newPolicies(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok")), Objects{Policies: []NetworkPolicy{onlyFrom(t, "web", "ok")}, ClusterPolicies: []ClusterPolicy{deny}})))
+	s.must(e.Apply(t.Context(), newPolicies(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok")), Objects{
+		Policies:        []NetworkPolicy{onlyFrom(t, "web", "ok")},
+		ClusterPolicies: []ClusterPolicy{deny},
+	})))
 	if s.canConnect(tcpFlow(addrs4[16], vip, 8000), false) {
 		t.Error("a pod reaches itself through the VIP, though a policy of the cluster denies it")
 	}

@@ -29,8 +29,8 @@ type Denial struct {
 var ErrNotLogged = errors.New("netpolicy: denied packets are not logged: set LogDenied")
 
 // Denied yields dropped packets until ctx ends or the Enforcer is closed; the last pair carries ctx's error or
-// clusterparts.ErrClosed. At most 1,000 packets per second and direction are logged, while Counters counts all of them. A
-// network namespace allows one reader at a time. The loop body may call Close, which does not wait for it.
+// clusterparts.ErrClosed. At most 1,000 packets per second and direction are logged, while Counters counts all of them.
+// A network namespace allows one reader at a time. The loop body may call Close, which does not wait for it.
 func (e *Enforcer) Denied(ctx context.Context) iter.Seq2[Denial, error] {
 	return func(yield func(Denial, error) bool) {
 		if !e.cfg.LogDenied {
@@ -69,7 +69,10 @@ func (e *Enforcer) receiveLoggedPackets(ctx context.Context, log **conntrack.Log
 	}
 	defer end()
 	if *log == nil {
-		*log, err = conntrack.OpenLog(conntrack.LogConfig{NetNS: fmt.Sprintf("/proc/self/fd/%d", e.ns.Fd()), Group: nft.LogGroup})
+		*log, err = conntrack.OpenLog(conntrack.LogConfig{
+			NetNS: fmt.Sprintf("/proc/self/fd/%d", e.ns.Fd()),
+			Group: nft.LogGroup,
+		})
 		if err != nil {
 			return nil, fmt.Errorf("netpolicy: reading denied packets: %w", err)
 		}

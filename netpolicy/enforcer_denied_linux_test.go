@@ -57,7 +57,8 @@ func TestCountersAndDenied(t *testing.T) {
 	s.must(err)
 	want := []RuleRef{{Kind: "NetworkPolicy", Object: "n1/web-from-ok", Direction: Ingress, Rule: -1}}
 	if len(c.ByPolicies) != 1 || !slices.Equal(c.ByPolicies[0].Policies, want) || c.ByPolicies[0].Denied.Packets == 0 ||
-		c.ByPolicies[0].Denied.Packets != c.Ingress.Denied.Packets || c.Ingress.Allowed.Packets < 2 || c.Egress != (DirectionCount{}) {
+		c.ByPolicies[0].Denied.Packets != c.Ingress.Denied.Packets || c.Ingress.Allowed.Packets < 2 ||
+		c.Egress != (DirectionCount{}) {
 		t.Errorf("%+v", c)
 	}
 	quiet := openEnforcer(t, Config{NetNS: s.router.Path(), Table: "other", OnClose: Remove})
@@ -76,7 +77,8 @@ func TestCloseWhileReading(t *testing.T) {
 	if err := e.Apply(t.Context(), nil); !errors.Is(err, ErrNotSynced) {
 		t.Errorf("Apply(nil): %v", err)
 	}
-	s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")), onlyFrom(t, "web", "ok"))))
+	s.must(e.Apply(t.Context(),
+		mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")), onlyFrom(t, "web", "ok"))))
 	read := make(chan error, 1)
 	go func() {
 		var last error

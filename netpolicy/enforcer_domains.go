@@ -10,12 +10,13 @@ import (
 // minExpiryInterval is the minimum time between two runs of expireNames.
 const minExpiryInterval = 100 * time.Millisecond
 
-// Resolved records that a domain name resolved to addrs. It returns once the pods that a ClusterPolicy allows to reach that
-// name can connect, so send the DNS answer afterwards. Each address stays allowed for ttl plus Config.NameGrace, and at
-// least a second; established flows continue after that. Pass the name that the client queried, even if it is an alias.
+// Resolved records that a domain name resolved to addrs. It returns once the pods that a ClusterPolicy allows to reach
+// that name can connect, so send the DNS answer afterwards. Each address stays allowed for ttl plus Config.NameGrace,
+// and at least a second; established flows continue after that. Pass the name that the client queried, even if it is an
+// alias.
 //
-// Resolved waits for the first policies from Apply or Follow. It does not touch the kernel if no rule matches the name. At
-// most 50,000 addresses are cached; beyond that, those that expire first are evicted.
+// Resolved waits for the first policies from Apply or Follow. It does not touch the kernel if no rule matches the name.
+// At most 50,000 addresses are cached; beyond that, those that expire first are evicted.
 func (e *Enforcer) Resolved(ctx context.Context, name string, addrs []netip.Addr, ttl time.Duration) error {
 	ctx, end, err := e.owner.BeginCall(ctx)
 	if err != nil {
@@ -43,7 +44,8 @@ func (e *Enforcer) Resolved(ctx context.Context, name string, addrs []netip.Addr
 // queueNameChanges records added and removed names for the next commit. The caller holds e.mu.
 func (e *Enforcer) queueNameChanges(changed []domainAddr) {
 	for _, x := range changed {
-		if !snapshotOf(e.policies).hasRuleForDomain(x.domain) { // if a later rule matches it, the overlay is rebuilt from the cache
+		if !snapshotOf(e.policies).hasRuleForDomain(x.domain) {
+			// If a later rule matches it, the overlay is rebuilt from the cache.
 			continue
 		}
 		e.changedNames = append(e.changedNames, x)
@@ -86,7 +88,8 @@ func (e *Enforcer) expireNames() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if err != nil && ctx.Err() == nil {
-		e.owner.Log.Error("netpolicy: removing expired addresses of domain names failed", "table", e.cfg.Table, "error", err)
+		e.owner.Log.Error("netpolicy: removing expired addresses of domain names failed",
+			"table", e.cfg.Table, "error", err)
 		e.expiryTimer.Reset(time.Second)
 		return
 	}

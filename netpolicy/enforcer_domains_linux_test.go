@@ -52,7 +52,10 @@ func TestResolvedBeforeTheAnswer(t *testing.T) {
 		t.Errorf("before any policies: %v", err)
 	}
 	state := func(app string) *Policies {
-		return newPolicies(t, siteWorld(sitePod(0, "web"), sitePod(1, app)), Objects{ClusterPolicies: []ClusterPolicy{allowDomainsOnly(t, "*.a.example")}, Policies: []NetworkPolicy{onlyFrom(t, "b", "a")}})
+		return newPolicies(t, siteWorld(sitePod(0, "web"), sitePod(1, app)), Objects{
+			ClusterPolicies: []ClusterPolicy{allowDomainsOnly(t, "*.a.example")},
+			Policies:        []NetworkPolicy{onlyFrom(t, "b", "a")},
+		})
 	}
 	s.must(e.Apply(t.Context(), state("a")))
 	ctx, cancel := context.WithCancel(t.Context())
@@ -70,8 +73,10 @@ func TestResolvedBeforeTheAnswer(t *testing.T) {
 	for client := range 8 {
 		clients.Go(func() {
 			for i := range each {
-				a := netip.AddrFrom4([4]byte{8, 0, byte(1 + client), byte(i % 100 % max(1, each*2/3))}) // the first ones again
-				if err := e.Resolved(t.Context(), fmt.Sprintf("x%d-%d.a.example.", client, i), []netip.Addr{a}, time.Hour); err != nil {
+				// The first ones again.
+				a := netip.AddrFrom4([4]byte{8, 0, byte(1 + client), byte(i % 100 % max(1, each*2/3))})
+				if err := e.Resolved(t.Context(), fmt.Sprintf("x%d-%d.a.example.", client, i), []netip.Addr{a},
+					time.Hour); err != nil {
 					t.Error(err)
 					return
 				}
@@ -89,7 +94,8 @@ func TestResolvedBeforeTheAnswer(t *testing.T) {
 	cancel()
 	c, err := e.Counters(t.Context())
 	s.must(err)
-	if connected.Load() != int64(8*each) || c.Egress.Denied.Packets != 0 { // a refused SYN is sent again, so that the connect only takes longer
+	if connected.Load() != int64(8*each) || c.Egress.Denied.Packets != 0 {
+		// A refused SYN is sent again, so that the connect only takes longer.
 		t.Errorf("%d connected; %+v", connected.Load(), c)
 	}
 	if n := e.Stats().Names; n != 8*each {
@@ -114,7 +120,10 @@ func TestNamesAgeInTheKernel(t *testing.T) {
 			s := newSite(t)
 			l := s.listenOutside("443")
 			state := func(app string, names ...string) *Policies {
-				return newPolicies(t, siteWorld(sitePod(0, "web"), sitePod(1, app)), Objects{ClusterPolicies: []ClusterPolicy{allowDomainsOnly(t, names...)}, Policies: []NetworkPolicy{onlyFrom(t, "b", "a")}})
+				return newPolicies(t, siteWorld(sitePod(0, "web"), sitePod(1, app)), Objects{
+					ClusterPolicies: []ClusterPolicy{allowDomainsOnly(t, names...)},
+					Policies:        []NetworkPolicy{onlyFrom(t, "b", "a")},
+				})
 			}
 			cfg := Config{NetNS: s.router.Path(), Node: "node1", Cut: cut}
 			e := openEnforcer(t, cfg)

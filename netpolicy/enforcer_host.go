@@ -10,9 +10,9 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
-// ErrUnknownNode is returned by Apply and Follow if the first policies have Nodes, but Config.Node is neither one of them nor
-// that of a pod. The table is left as it was. Input without any Node cannot tell a misspelt node from an empty one: there the
-// Enforcer logs a warning, and Stats.Guarded is 0.
+// ErrUnknownNode is returned by Apply and Follow if the first policies have Nodes, but Config.Node is neither one of
+// them nor that of a pod. The table is left as it was. Input without any Node cannot tell a misspelt node from an empty
+// one: there the Enforcer logs a warning, and Stats.Guarded is 0.
 var ErrUnknownNode = errors.New("netpolicy: unknown node")
 
 // checkNodeKnown checks only the first policies: a node that is deleted later must not freeze the rules of its pods.
@@ -30,10 +30,12 @@ func (e *Enforcer) checkNodeKnown(policies *Policies) error {
 		}
 	}
 	if s.nodes.Len() > 0 {
-		return fmt.Errorf("%w: %q is none of the %d nodes, and no pod runs on it", ErrUnknownNode, e.cfg.Node, s.nodes.Len())
+		return fmt.Errorf("%w: %q is none of the %d nodes, and no pod runs on it",
+			ErrUnknownNode, e.cfg.Node, s.nodes.Len())
 	}
 	if s.pods.Len() > 0 {
-		e.owner.Log.Warn("netpolicy: no pod runs on this node, so none is guarded", "node", e.cfg.Node, "pods", s.pods.Len())
+		e.owner.Log.Warn("netpolicy: no pod runs on this node, so none is guarded",
+			"node", e.cfg.Node, "pods", s.pods.Len())
 	}
 	return nil
 }
@@ -58,8 +60,8 @@ func (c *coverage) countAddress(a netip.Addr, p *podInfo, by int) {
 	}
 }
 
-// recordCoverage publishes what the last commit guards, and checks the host again if a family came or went. The caller holds
-// the table's lock.
+// recordCoverage publishes what the last commit guards, and checks the host again if a family came or went. The caller
+// holds the table's lock.
 func (e *Enforcer) recordCoverage() {
 	c := elementsOf(e).coverage
 	families := [...]bool{c.addrs[0] > 0, c.addrs[1] > 0}
@@ -83,11 +85,17 @@ func (e *Enforcer) hostNeeds() nft.HostNeeds {
 		families[nft.FamilyOf(p.Addr()).Index] = true
 	}
 	needs := nft.HostNeeds{
-		Kernel: nft.KernelVersion{5, 7}, Ranges: true, IPv4: families[0], IPv6: families[1], Forwarding: !t.InsidePods(), BridgeFilter: !t.InsidePods(),
+		Kernel:       nft.KernelVersion{5, 7},
+		Ranges:       true,
+		IPv4:         families[0],
+		IPv6:         families[1],
+		Forwarding:   !t.InsidePods(),
+		BridgeFilter: !t.InsidePods(),
 	}
 	if applied != nil || len(t.PodPrefixes) > 0 {
 		needs.HasPodIn = func(network netip.Prefix) bool {
-			return slices.ContainsFunc(t.PodPrefixes, network.Overlaps) || applied != nil && snapshotOf(applied).hasGuardedPodIn(network, &t)
+			return slices.ContainsFunc(t.PodPrefixes, network.Overlaps) ||
+				applied != nil && snapshotOf(applied).hasGuardedPodIn(network, &t)
 		}
 	}
 	return needs

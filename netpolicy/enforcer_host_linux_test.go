@@ -34,7 +34,9 @@ func TestStatsTellCoverageAndHost(t *testing.T) {
 	e := openEnforcer(t, Config{NetNS: h.Path(), Node: "node1"})
 	expect := func(guarded, selected, problems int, warning string) {
 		t.Helper()
-		if s := e.Stats(); s.Guarded != guarded || s.Selected != selected || s.HostProblems != problems || !strings.Contains(s.HostWarnings, warning) {
+		s := e.Stats()
+		if s.Guarded != guarded || s.Selected != selected || s.HostProblems != problems ||
+			!strings.Contains(s.HostWarnings, warning) {
 			t.Errorf("%+v", s)
 		}
 	}
@@ -79,7 +81,8 @@ func TestUnreadLabelsAreReported(t *testing.T) {
 	t.Parallel()
 	var log lockedBuffer
 	logger := slog.New(slog.NewTextHandler(&log, nil))
-	e, tr := openEnforcer(t, Config{NetNS: nstest.New(t).Router("node").Path(), Logger: logger}), newTracker(t, TrackerConfig{Logger: logger})
+	e := openEnforcer(t, Config{NetNS: nstest.New(t).Router("node").Path(), Logger: logger})
+	tr := newTracker(t, TrackerConfig{Logger: logger})
 	must(t, tr.SetPolicy(onlyFrom(t, "db", "web")), tr.Sync(1))
 	for _, c := range []struct {
 		labels                  string
@@ -92,11 +95,13 @@ func TestUnreadLabelsAreReported(t *testing.T) {
 		{`"labels":{}`, 0, 0, 0},
 	} {
 		var p clusterparts.Pod
-		must(t, p.UnmarshalJSON([]byte(`{"apiVersion":"v1","kind":"Pod","metadata":{"namespace":"n1","name":"db",`+c.labels+`},"status":{"podIP":"10.0.0.1"}}`)))
+		must(t, p.UnmarshalJSON([]byte(`{"apiVersion":"v1","kind":"Pod","metadata":{"namespace":"n1","name":"db",`+
+			c.labels+`},"status":{"podIP":"10.0.0.1"}}`)))
 		logged := len(log.String())
 		must(t, tr.SetPod(p), e.Apply(t.Context(), tr.Policies()))
 		s, lines := e.Stats(), log.String()[logged:]
-		if s.Selected != c.selected || s.UnreadLabels != c.unread || tr.Stats().Unread != c.unread || strings.Count(lines, "Pod n1/db") != c.lines {
+		if s.Selected != c.selected || s.UnreadLabels != c.unread || tr.Stats().Unread != c.unread ||
+			strings.Count(lines, "Pod n1/db") != c.lines {
 			t.Errorf("%s: %+v, %+v, log: %s", c.labels, s, tr.Stats(), lines)
 		}
 	}

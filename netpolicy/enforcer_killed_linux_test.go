@@ -25,8 +25,12 @@ func largeStates(t *testing.T) (states [2]*Policies) {
 		w := siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no"))
 		policies := []NetworkPolicy{onlyFrom(t, "web", "ok")}
 		for i := range 2000 {
-			w.Pods = append(w.Pods, clusterparts.Pod{Namespace: "n1", Name: fmt.Sprint("x", i), Labels: clusterparts.Labels{"app": fmt.Sprint("x", i%50)},
-				Addrs: []netip.Addr{netip.AddrFrom4([4]byte{10, byte(9 + n), byte(i >> 8), byte(i)})}})
+			w.Pods = append(w.Pods, clusterparts.Pod{
+				Namespace: "n1",
+				Name:      fmt.Sprint("x", i),
+				Labels:    clusterparts.Labels{"app": fmt.Sprint("x", i%50)},
+				Addrs:     []netip.Addr{netip.AddrFrom4([4]byte{10, byte(9 + n), byte(i >> 8), byte(i)})},
+			})
 		}
 		for i := range 50 {
 			policies = append(policies, onlyFrom(t, fmt.Sprint("x", i), fmt.Sprint("x", (i+1+n)%50)))
@@ -36,8 +40,8 @@ func largeStates(t *testing.T) (states [2]*Policies) {
 	return states
 }
 
-// A process that is killed during updates leaves either the complete old policies or the complete new ones, and the next
-// process adopts them. Traffic that both forbid never passes.
+// A process that is killed during updates leaves either the complete old policies or the complete new ones, and the
+// next process adopts them. Traffic that both forbid never passes.
 func TestKilled(t *testing.T) {
 	states := largeStates(t)
 	if ns := os.Getenv("NETPOLICY_KILLED"); ns != "" {
@@ -65,7 +69,8 @@ func TestKilled(t *testing.T) {
 	defer cancel()
 	for round := range scale.N(4) {
 		child := exec.Command(os.Args[0], "-test.run=^TestKilled$")
-		child.Env = append(os.Environ(), fmt.Sprintf("NETPOLICY_KILLED=/proc/%d/fd/%s", os.Getpid(), filepath.Base(s.router.Path())))
+		child.Env = append(os.Environ(),
+			fmt.Sprintf("NETPOLICY_KILLED=/proc/%d/fd/%s", os.Getpid(), filepath.Base(s.router.Path())))
 		child.Stderr = os.Stderr
 		out, err := child.StdoutPipe()
 		s.must(err)
@@ -90,7 +95,9 @@ func TestKilled(t *testing.T) {
 			t.Error("the child ended by itself")
 		}
 		have := s.readTable(nft.PolicyTable)
-		if old, now := nft.Diff(have, compileForKernel(states[0], Target{})), nft.Diff(have, compileForKernel(states[1], Target{})); !old.Empty() && !now.Empty() {
+		old := nft.Diff(have, compileForKernel(states[0], Target{}))
+		now := nft.Diff(have, compileForKernel(states[1], Target{}))
+		if !old.Empty() && !now.Empty() {
 			t.Fatalf("round %d: neither policies are in force whole:\n%.2000v", round, old)
 		}
 	}

@@ -67,7 +67,11 @@ func TestListing(t *testing.T) {
 	rule := onlyFrom(t, "web", "ok")
 	rule.Ingress = append(rule.Ingress, Rule{Limit: 5})
 	p := mustNew(t, siteWorld(pods...), rule)
-	s.must(s.openEnforcers(false, Config{OnClose: Remove, LogDenied: true, PodPrefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")}}).apply(t.Context(), p))
+	s.must(s.openEnforcers(false, Config{
+		OnClose:     Remove,
+		LogDenied:   true,
+		PodPrefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")},
+	}).apply(t.Context(), p))
 	s.must(s.openEnforcers(true, Config{OnClose: Remove, LogDenied: true}, pods[0]).apply(t.Context(), p))
 	for _, h := range []*nstest.Host{s.router, s.hosts[addrs4[16]]} {
 		if saved := h.Ruleset(); !strings.Contains(saved, "@pairs") && !strings.Contains(saved, "@ports") {
@@ -148,11 +152,16 @@ func TestVerify(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	var log lockedBuffer
-	e := openEnforcer(t, Config{NetNS: s.router.Path(), OnClose: Remove, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	e := openEnforcer(t, Config{
+		NetNS:   s.router.Path(),
+		OnClose: Remove,
+		Logger:  slog.New(slog.NewTextHandler(&log, nil)),
+	})
 	if d, err := e.Verify(t.Context()); err != nil || len(d) > 0 {
 		t.Errorf("before Apply: %v %v", d, err)
 	}
-	s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")), onlyFrom(t, "web", "ok"))))
+	s.must(e.Apply(t.Context(),
+		mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")), onlyFrom(t, "web", "ok"))))
 	s.expectConnect(false, 2, 0, 80)
 	if d, err := e.Verify(t.Context()); err != nil || len(d) > 0 {
 		t.Errorf("drift without a cause: %v %v", d, err)
@@ -167,7 +176,9 @@ func TestVerify(t *testing.T) {
 		s.must(c.Apply(t.Context(), &nft.Delta{Table: nft.PolicyTable,
 			Elements: []nft.ElementDelta{{Set: have.Set("ingress4"), Del: have.Set("ingress4").Elements}},
 			DelRules: []nft.RuleRef{{Chain: "ingress-policy-denied6", ID: "denied"}},
-			AddRules: []nft.RuleAdd{{Chain: "ingress-policy-denied6", Rule: nft.Rule{ID: "evil", Exprs: []nft.Expr{nft.Accept}}}}}, nil))
+			AddRules: []nft.RuleAdd{
+				{Chain: "ingress-policy-denied6", Rule: nft.Rule{ID: "evil", Exprs: []nft.Expr{nft.Accept}}},
+			}}, nil))
 	}
 	sabotage()
 	if !s.canConnect(tcpFlow(addrs4[18], addrs4[16], 80), true) {
@@ -178,14 +189,16 @@ func TestVerify(t *testing.T) {
 	for range 2 {
 		ds, err := e.Verify(t.Context())
 		s.must(err)
-		if len(ds) != 3 || ds[0].What[:11] != "+ ingress4 " || !strings.HasPrefix(ds[1].What, "+ rule ingress-policy-denied6 denied:") || ds[2].What != "- rule ingress-policy-denied6 evil" {
+		if len(ds) != 3 || ds[0].What[:11] != "+ ingress4 " || !strings.HasPrefix(ds[1].What,
+			"+ rule ingress-policy-denied6 denied:") || ds[2].What != "- rule ingress-policy-denied6 evil" {
 			t.Errorf("%q", ds)
 		}
 	}
 	if now := s.readTable(nft.PolicyTable).String(); now != before || e.Stats().Repairs != 0 {
 		t.Errorf("Verify changed something, or says so: %+v\n%s\nwas\n%s", e.Stats(), now, before)
 	}
-	s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")), onlyFrom(t, "web", "ok"))))
+	s.must(e.Apply(t.Context(),
+		mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")), onlyFrom(t, "web", "ok"))))
 	s.expectConnect(false, 2, 0, 80)
 	if n := e.Stats().Repairs; n != 1 {
 		t.Errorf("%d repairs, want 1", n)
@@ -193,7 +206,8 @@ func TestVerify(t *testing.T) {
 	// The periodic check detects and repairs.
 	sabotage()
 	changed, logged := e.Stats().Changed, len(log.String())
-	if err := e.repairDrift(t.Context()); err != nil || e.Stats().Changed != changed+1 || !strings.Contains(log.String()[logged:], "changes=3") {
+	if err := e.repairDrift(t.Context()); err != nil || e.Stats().Changed != changed+1 ||
+		!strings.Contains(log.String()[logged:], "changes=3") {
 		t.Errorf("%v, %+v, log: %s", err, e.Stats(), &log)
 	}
 	s.expectConnect(false, 2, 0, 80)
@@ -203,7 +217,8 @@ func TestVerify(t *testing.T) {
 
 	// An update recreates a deleted table.
 	s.must(c.DeleteTable(t.Context()))
-	s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")), onlyFrom(t, "web", "no"))))
+	s.must(e.Apply(t.Context(),
+		mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")), onlyFrom(t, "web", "no"))))
 	s.expectConnect(false, 1, 0, 80)
 	s.expectConnect(true, 2, 0, 80)
 	if n := e.Stats().Repairs; n != 3 {
@@ -216,7 +231,12 @@ func TestFlushed(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	var log lockedBuffer
-	e := openEnforcer(t, Config{NetNS: s.router.Path(), OnClose: Remove, VerifyEvery: time.Hour, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	e := openEnforcer(t, Config{
+		NetNS:       s.router.Path(),
+		OnClose:     Remove,
+		VerifyEvery: time.Hour,
+		Logger:      slog.New(slog.NewTextHandler(&log, nil)),
+	})
 	s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok")), onlyFrom(t, "web", "ok"))))
 	want := s.readTable(nft.PolicyTable).String()
 	c, err := nft.Open(nft.Config{NetNS: s.router.Path(), Table: nft.PolicyTable})
@@ -310,8 +330,14 @@ func TestInUse(t *testing.T) {
 
 func TestOpenFaults(t *testing.T) {
 	leak.Check(t)
-	_, err := Open(Config{Table: "a b", Pods: []string{"a/b", "a/", "b"}, PodPrefixes: []netip.Prefix{{}, netip.MustParsePrefix("10.0.0.1/8")}, OnClose: 9, VerifyEvery: 1,
-		NetNS: filepath.Join(t.TempDir(), "none")})
+	_, err := Open(Config{
+		Table:       "a b",
+		Pods:        []string{"a/b", "a/", "b"},
+		PodPrefixes: []netip.Prefix{{}, netip.MustParsePrefix("10.0.0.1/8")},
+		OnClose:     9,
+		VerifyEvery: 1,
+		NetNS:       filepath.Join(t.TempDir(), "none"),
+	})
 	var paths []string
 	if list, ok := err.(interface{ Unwrap() []error }); ok { //nolint:errorlint // the join itself
 		for _, e := range list.Unwrap() {
@@ -320,7 +346,10 @@ func TestOpenFaults(t *testing.T) {
 			}
 		}
 	}
-	want := []string{"Table", "VerifyEvery", "NetNS", "Pods[1]", "Pods[2]", "PodPrefixes[0]", "PodPrefixes[1]", "PodPrefixes", "OnClose"}
+	want := []string{
+		"Table", "VerifyEvery", "NetNS", "Pods[1]", "Pods[2]", "PodPrefixes[0]", "PodPrefixes[1]", "PodPrefixes",
+		"OnClose",
+	}
 	for i := range want {
 		want[i] = "netpolicy.Config " + want[i]
 	}
@@ -347,8 +376,12 @@ func TestGenerations(t *testing.T) {
 	s.must(err)
 	w := siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no"))
 	for i := range 2000 {
-		w.Pods = append(w.Pods, clusterparts.Pod{Namespace: "n1", Name: fmt.Sprint("x", i), Labels: clusterparts.Labels{"app": fmt.Sprint("x", i%50)},
-			Addrs: []netip.Addr{netip.AddrFrom4([4]byte{10, 9, byte(i >> 8), byte(i)})}})
+		w.Pods = append(w.Pods, clusterparts.Pod{
+			Namespace: "n1",
+			Name:      fmt.Sprint("x", i),
+			Labels:    clusterparts.Labels{"app": fmt.Sprint("x", i%50)},
+			Addrs:     []netip.Addr{netip.AddrFrom4([4]byte{10, 9, byte(i >> 8), byte(i)})},
+		})
 	}
 	policies := []NetworkPolicy{onlyFrom(t, "web", "ok")}
 	for i := range 50 {

@@ -18,9 +18,9 @@ type pinnedPod struct {
 	seq  uint64 // desiredSeq when it was added; the latest pod wins a contested address
 }
 
-// Add installs the rules for a pod and returns once they are in force. Bring the pod's link up afterwards, so that its first
-// packet is already filtered. The pod stays pinned until policies from Apply or Follow contain it. Until then it owns its
-// addresses, even if the policies still assign them to another pod.
+// Add installs the rules for a pod and returns once they are in force. Bring the pod's link up afterwards, so that its
+// first packet is already filtered. The pod stays pinned until policies from Apply or Follow contain it. Until then it
+// owns its addresses, even if the policies still assign them to another pod.
 //
 // Add waits for the first policies to be applied. An empty p.Node defaults to Config.Node.
 func (e *Enforcer) Add(ctx context.Context, p clusterparts.Pod) error {
@@ -90,7 +90,9 @@ func (e *Enforcer) updatePin(ctx context.Context, key string, p *clusterparts.Po
 
 // pinnedPods returns the pods from Add, oldest first. The caller holds e.mu, and e.policies is set.
 func (e *Enforcer) pinnedPods() (pods []clusterparts.Pod) {
-	keys := slices.SortedFunc(maps.Keys(e.pins), func(a, b string) int { return cmp.Compare(e.pins[a].seq, e.pins[b].seq) })
+	keys := slices.SortedFunc(maps.Keys(e.pins), func(a, b string) int {
+		return cmp.Compare(e.pins[a].seq, e.pins[b].seq)
+	})
 	for _, k := range keys {
 		x := e.pins[k]
 		pod := x.pod
@@ -108,9 +110,9 @@ func (p *Policies) ownsAddresses(key string, addrs []netip.Addr) bool {
 	return !slices.ContainsFunc(addrs, func(a netip.Addr) bool { return p.podKeyAt(a) != key })
 }
 
-// SetPodPrefixes replaces Config.PodPrefixes, for a node that learns its prefixes after Open. It returns once they are in force;
-// before the first policies it only notes them. The error holds a *clusterparts.FieldError for each invalid prefix, or is as for
-// Apply.
+// SetPodPrefixes replaces Config.PodPrefixes, for a node that learns its prefixes after Open. It returns once they are
+// in force; before the first policies it only notes them. The error holds a *clusterparts.FieldError for each invalid
+// prefix, or is as for Apply.
 func (e *Enforcer) SetPodPrefixes(ctx context.Context, prefixes []netip.Prefix) error {
 	f := newValidator("netpolicy.Config")
 	checkPodPrefixes(f, prefixes, e.cfg.Pods)
@@ -141,6 +143,7 @@ func checkPodPrefixes(f *validator, prefixes []netip.Prefix, pods []string) {
 		checkCIDR(f, fmt.Sprintf("PodPrefixes[%d]", i), p)
 	}
 	if len(pods)*len(prefixes) > 0 {
-		f.addFault("PodPrefixes", "cannot be combined with Pods: inside a pod, unknown local addresses are always dropped")
+		f.addFault("PodPrefixes",
+			"cannot be combined with Pods: inside a pod, unknown local addresses are always dropped")
 	}
 }

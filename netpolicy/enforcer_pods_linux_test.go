@@ -34,7 +34,8 @@ func TestAdd(t *testing.T) {
 		t.Errorf("Add before any policies: %v", err)
 	}
 	var fault *clusterparts.FieldError
-	if err := e.Add(short, clusterparts.Pod{Namespace: "n1", Name: "p0"}); !errors.As(err, &fault) || fault.Path != "status.podIPs" {
+	if err := e.Add(short, clusterparts.Pod{Namespace: "n1", Name: "p0"}); !errors.As(err, &fault) ||
+		fault.Path != "status.podIPs" {
 		t.Errorf("Add of a pod without an address: %v", err)
 	}
 	s.must(tr.Sync(1))
@@ -82,7 +83,8 @@ func TestAdd(t *testing.T) {
 	s.expectConnect(false, 1, 0, 81)
 	c, err := e.Counters(t.Context())
 	s.must(err)
-	if c.Unknown.Packets == 0 || c.Ingress.Denied.Packets == 0 || c.Ingress.Allowed.Packets == 0 || c.Egress.Denied.Packets != 0 {
+	if c.Unknown.Packets == 0 || c.Ingress.Denied.Packets == 0 || c.Ingress.Allowed.Packets == 0 ||
+		c.Egress.Denied.Packets != 0 {
 		t.Errorf("%+v", c)
 	}
 	if len(c.ByPolicies) > 0 {
@@ -90,8 +92,8 @@ func TestAdd(t *testing.T) {
 	}
 }
 
-// An address is reused before the policies know that its old pod is gone, as after a node's restart. The added pod is still
-// filtered by its own policies.
+// An address is reused before the policies know that its old pod is gone, as after a node's restart. The added pod is
+// still filtered by its own policies.
 func TestAddTakesAddress(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -122,8 +124,8 @@ func TestAddTakesAddress(t *testing.T) {
 	}
 }
 
-// A pod that starts sending before its link is up leaks nothing if Add precedes the link, and its allowed packets arrive.
-// The run without Add must leak, which shows that the test can detect it.
+// A pod that starts sending before its link is up leaks nothing if Add precedes the link, and its allowed packets
+// arrive. The run without Add must leak, which shows that the test can detect it.
 func TestSendsBeforeLinkIsUp(t *testing.T) {
 	t.Parallel()
 	for _, add := range []bool{true, false} {
@@ -131,8 +133,13 @@ func TestSendsBeforeLinkIsUp(t *testing.T) {
 			t.Parallel()
 			s := newSite(t)
 			e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", OnClose: Remove})
-			s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "no"), sitePod(1, "ok")), NetworkPolicy{Namespace: "n1", Name: "new",
-				PodSelector: mustSelector(t, "app=new"), Types: []Direction{Egress}, Egress: []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=ok")}}}}})))
+			s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "no"), sitePod(1, "ok")), NetworkPolicy{
+				Namespace:   "n1",
+				Name:        "new",
+				PodSelector: mustSelector(t, "app=new"),
+				Types:       []Direction{Egress},
+				Egress:      []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=ok")}}}},
+			})))
 			var wg sync.WaitGroup
 			defer wg.Wait()
 			ctx, cancel := context.WithCancel(t.Context())
@@ -160,7 +167,8 @@ func TestSendsBeforeLinkIsUp(t *testing.T) {
 				wg.Go(func() {
 					for ctx.Err() == nil {
 						for to := range 2 { // errors are those of a link that is down
-							_, _ = from.WriteTo([]byte("x"), net.UDPAddrFromAddrPort(netip.AddrPortFrom(addrs[16+to], 7000)))
+							_, _ = from.WriteTo([]byte("x"),
+								net.UDPAddrFromAddrPort(netip.AddrPortFrom(addrs[16+to], 7000)))
 							sent[family][to].Add(1)
 						}
 						time.Sleep(200 * time.Microsecond)
@@ -169,7 +177,8 @@ func TestSendsBeforeLinkIsUp(t *testing.T) {
 			}
 			reach := func(n *[2][2]atomic.Int64, to int, least int64) {
 				t.Helper()
-				for end := time.Now().Add(patience); min(n[0][to].Load(), n[1][to].Load()) < least; time.Sleep(time.Millisecond) {
+				for end := time.Now().Add(patience); min(n[0][to].Load(),
+					n[1][to].Load()) < least; time.Sleep(time.Millisecond) {
 					if time.Now().After(end) {
 						t.Fatalf("%d and %d packets, want %d", n[0][to].Load(), n[1][to].Load(), least)
 					}
@@ -204,12 +213,16 @@ func TestSetPodPrefixes(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", OnClose: Remove})
-	if fault, ok := errors.AsType[*clusterparts.FieldError](e.SetPodPrefixes(t.Context(), []netip.Prefix{{}})); !ok || fault.Path != "PodPrefixes[0]" {
+	fault, ok := errors.AsType[*clusterparts.FieldError](e.SetPodPrefixes(t.Context(), []netip.Prefix{{}}))
+	if !ok || fault.Path != "PodPrefixes[0]" {
 		t.Errorf("an invalid prefix: %v", fault)
 	}
 	prefixes := []netip.Prefix{netip.MustParsePrefix("10.0.0.16/28"), netip.MustParsePrefix("fd00::10/124")}
 	s.must(e.SetPodPrefixes(t.Context(), prefixes))
-	p, err := New(World{Namespaces: []clusterparts.Namespace{{Name: "n1"}}, Pods: []clusterparts.Pod{sitePod(1, "a"), sitePod(2, "b")}}, Objects{})
+	p, err := New(World{
+		Namespaces: []clusterparts.Namespace{{Name: "n1"}},
+		Pods:       []clusterparts.Pod{sitePod(1, "a"), sitePod(2, "b")},
+	}, Objects{})
 	s.must(err)
 	s.must(e.Apply(t.Context(), p))
 	s.expectConnect(false, 1, 0, 80)

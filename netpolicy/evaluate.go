@@ -8,9 +8,11 @@ import (
 
 // evaluateFlow decides both directions without allocating. The addresses and the protocol must be canonical.
 //
-// No policy applies when a pod connects to its own address. When it reaches itself through a service, only the standard tier
-// is skipped.
-func (s *snapshot) evaluateFlow(src, dst netip.Addr, proto clusterparts.Protocol, port uint16, service bool) (egress, ingress Step) {
+// No policy applies when a pod connects to its own address. When it reaches itself through a service, only the standard
+// tier is skipped.
+func (s *snapshot) evaluateFlow(
+	src, dst netip.Addr, proto clusterparts.Protocol, port uint16, service bool,
+) (egress, ingress Step) {
 	from, fromIdent := s.lookupAddress(src)
 	to, toIdent := s.lookupAddress(dst)
 	self := from != nil && src == dst
@@ -38,7 +40,15 @@ func (s *snapshot) lookupAddress(a netip.Addr) (*podInfo, *identity) {
 	return nil, s.blocks.identityOf(a)
 }
 
-func (s *snapshot) evaluateDirection(own *podInfo, d directionIndex, peer *identity, proto clusterparts.Protocol, port uint16, target *podInfo, self bool) Step {
+func (s *snapshot) evaluateDirection(
+	own *podInfo,
+	d directionIndex,
+	peer *identity,
+	proto clusterparts.Protocol,
+	port uint16,
+	target *podInfo,
+	self bool,
+) Step {
 	var passed *compiledRule
 	for t, n := range own.classes[d] {
 		if n == 0 || self && tierIndex(t) == standardTier {
@@ -60,9 +70,11 @@ func (s *snapshot) evaluateDirection(own *podInfo, d directionIndex, peer *ident
 	return Step{Why: NotIsolated, passed: passed}
 }
 
-// evaluateTier applies the first matching rule or, in the standard tier, the first of the most permissive ones. It returns
-// false if the next tier has to decide.
-func (c *policyClass) evaluateTier(peer *identity, proto clusterparts.Protocol, port uint16, target *podInfo) (Step, bool) {
+// evaluateTier applies the first matching rule or, in the standard tier, the first of the most permissive ones. It
+// returns false if the next tier has to decide.
+func (c *policyClass) evaluateTier(
+	peer *identity, proto clusterparts.Protocol, port uint16, target *podInfo,
+) (Step, bool) {
 	var most *compiledRule
 	for _, p := range c.policies {
 		for i := range p.rules[c.direction] {

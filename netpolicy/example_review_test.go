@@ -14,8 +14,12 @@ func shop(clients string) *netpolicy.Policies {
 	world := netpolicy.World{Namespaces: []clusterparts.Namespace{{Name: "shop"}}}
 	for i, name := range []string{"db-0", "web-0", "web-1", "cron-0"} {
 		app, _, _ := strings.Cut(name, "-")
-		world.Pods = append(world.Pods, clusterparts.Pod{Namespace: "shop", Name: name, Labels: clusterparts.Labels{"app": app},
-			Addrs: []netip.Addr{netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)})}})
+		world.Pods = append(world.Pods, clusterparts.Pod{
+			Namespace: "shop",
+			Name:      name,
+			Labels:    clusterparts.Labels{"app": app},
+			Addrs:     []netip.Addr{netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)})},
+		})
 	}
 	objects, err := netpolicy.Decode(strings.NewReader(`{
 		"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "db", "namespace": "shop"},

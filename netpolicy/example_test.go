@@ -80,8 +80,8 @@ func ExampleTracker() {
 	// 2 isolated (NetworkPolicy shop/closed)
 }
 
-// A ClusterPolicy restricts an app's egress to one domain name. Your DNS resolver reports the name's addresses by calling
-// Resolved.
+// A ClusterPolicy restricts an app's egress to one domain name. Your DNS resolver reports the name's addresses by
+// calling Resolved.
 func ExampleTracker_Resolved() {
 	objects, err := netpolicy.Decode(strings.NewReader(`{
 		"apiVersion": "policy.networking.k8s.io/v1alpha2", "kind": "ClusterNetworkPolicy",
@@ -104,7 +104,12 @@ func ExampleTracker_Resolved() {
 		return
 	}
 	_ = tracker.SetNamespace(clusterparts.Namespace{Name: "shop"})
-	_ = tracker.SetPod(clusterparts.Pod{Namespace: "shop", Name: "mail-0", Labels: clusterparts.Labels{"app": "mail"}, Addrs: []netip.Addr{netip.MustParseAddr("10.0.0.2")}})
+	_ = tracker.SetPod(clusterparts.Pod{
+		Namespace: "shop",
+		Name:      "mail-0",
+		Labels:    clusterparts.Labels{"app": "mail"},
+		Addrs:     []netip.Addr{netip.MustParseAddr("10.0.0.2")},
+	})
 	_ = tracker.SetClusterPolicy(objects.ClusterPolicies[0])
 
 	flow := netpolicy.Flow{Src: netip.MustParseAddrPort("10.0.0.2:1234"), Dst: netip.MustParseAddrPort("192.0.2.7:25")}
@@ -120,7 +125,8 @@ func ExampleTracker_Resolved() {
 	// denied by rule (Admin ClusterNetworkPolicy mail egress[1])
 }
 
-// Compile lets you inspect the rules before you apply them. Their number is the same for one policy as for ten thousand.
+// Compile lets you inspect the rules before you apply them. Their number is the same for one policy as for ten
+// thousand.
 func ExamplePolicies_Compile() {
 	policies, err := netpolicy.New(netpolicy.World{}, netpolicy.Objects{})
 	if err != nil {
@@ -128,6 +134,7 @@ func ExamplePolicies_Compile() {
 		return
 	}
 	plan := policies.Compile(netpolicy.Target{Node: "n1"})
-	fmt.Println(plan.Elements(), strings.Contains(plan.String(), "chain forward: filter forward 0")) // every plan has these two elements
+	// Every plan has these two elements.
+	fmt.Println(plan.Elements(), strings.Contains(plan.String(), "chain forward: filter forward 0"))
 	// Output: 2 true
 }

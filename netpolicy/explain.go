@@ -14,7 +14,8 @@ func (p *Policies) Explain(f Flow) string {
 		verdict = "allowed"
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s from %s to %s: %s\n", f.canonicalProto(), p.describeEnd(f.Src, false), p.describeEnd(f.Dst, true), verdict)
+	fmt.Fprintf(&b, "%s from %s to %s: %s\n",
+		f.canonicalProto(), p.describeEnd(f.Src, false), p.describeEnd(f.Dst, true), verdict)
 	fmt.Fprintf(&b, "  egress: %s\n", explainStep(d.Egress, "source"))
 	fmt.Fprintf(&b, "  ingress: %s\n", explainStep(d.Ingress, "destination"))
 	return b.String()

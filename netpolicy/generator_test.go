@@ -79,7 +79,12 @@ func (g *generator) spaceSelector() *clusterparts.Selector {
 }
 
 func (g *generator) pod(i int) clusterparts.Pod {
-	p := clusterparts.Pod{Namespace: g.namespace(), Name: fmt.Sprintf("p%d", i), Labels: g.labels(), Node: pick(g, "node1", "node2")}
+	p := clusterparts.Pod{
+		Namespace: g.namespace(),
+		Name:      fmt.Sprintf("p%d", i),
+		Labels:    g.labels(),
+		Node:      pick(g, "node1", "node2"),
+	}
 	at := i
 	if g.chance(5) {
 		at = g.IntN(g.pods)
@@ -91,7 +96,11 @@ func (g *generator) pod(i int) clusterparts.Pod {
 		p.Addrs = append(p.Addrs, netip.AddrFrom16([16]byte{0: 0xfd, 15: byte(16 + at)}))
 	}
 	for range g.IntN(3) {
-		p.Ports = append(p.Ports, clusterparts.PodPort{Name: pick(g, "http", "dns", "x"), Protocol: pick(g, clusterparts.TCP, clusterparts.UDP, ""), Port: pick[uint16](g, 80, 81, 53)})
+		p.Ports = append(p.Ports, clusterparts.PodPort{
+			Name:     pick(g, "http", "dns", "x"),
+			Protocol: pick(g, clusterparts.TCP, clusterparts.UDP, ""),
+			Port:     pick[uint16](g, 80, 81, 53),
+		})
 	}
 	p.HostNetwork = g.chance(4)
 	p.Finished = g.chance(4)
@@ -100,7 +109,14 @@ func (g *generator) pod(i int) clusterparts.Pod {
 }
 
 func (g *generator) node(i int) clusterparts.Node {
-	return clusterparts.Node{Name: fmt.Sprintf("node%d", i), Labels: g.labels(), Addrs: []netip.Addr{netip.AddrFrom4([4]byte{10, 0, 0, byte(i)}), netip.AddrFrom16([16]byte{0: 0xfd, 15: byte(i)})}}
+	return clusterparts.Node{
+		Name:   fmt.Sprintf("node%d", i),
+		Labels: g.labels(),
+		Addrs: []netip.Addr{
+			netip.AddrFrom4([4]byte{10, 0, 0, byte(i)}),
+			netip.AddrFrom16([16]byte{0: 0xfd, 15: byte(i)}),
+		},
+	}
 }
 
 func (g *generator) space(name string) clusterparts.Namespace {
@@ -126,9 +142,11 @@ func (g *generator) world() World {
 func (g *generator) block() *Block {
 	b := &Block{}
 	if g.chance(70) {
-		b.CIDR = netip.PrefixFrom(netip.AddrFrom4([4]byte{pick[byte](g, 10, 10, 10, 255), 0, 0, byte(g.IntN(32))}), pick(g, 0, 8, 24, 27, 28, 30, 32)).Masked()
+		b.CIDR = netip.PrefixFrom(netip.AddrFrom4([4]byte{pick[byte](g, 10, 10, 10, 255), 0, 0, byte(g.IntN(32))}),
+			pick(g, 0, 8, 24, 27, 28, 30, 32)).Masked()
 	} else {
-		b.CIDR = netip.PrefixFrom(netip.AddrFrom16([16]byte{0: pick[byte](g, 0xfd, 0xff), 15: byte(g.IntN(32))}), pick(g, 0, 7, 64, 123, 124, 126, 128)).Masked()
+		b.CIDR = netip.PrefixFrom(netip.AddrFrom16([16]byte{0: pick[byte](g, 0xfd, 0xff), 15: byte(g.IntN(32))}),
+			pick(g, 0, 7, 64, 123, 124, 126, 128)).Masked()
 	}
 	for range g.IntN(4) {
 		bits := b.CIDR.Bits() + 1 + g.IntN(8)
@@ -205,7 +223,12 @@ func (g *generator) policy(i int) NetworkPolicy {
 }
 
 func (g *generator) clusterPolicy(i int) ClusterPolicy {
-	p := ClusterPolicy{Name: fmt.Sprintf("cluster%d", i), Tier: pick(g, Admin, Baseline), Priority: g.IntN(3), Subject: g.clusterPods()}
+	p := ClusterPolicy{
+		Name:     fmt.Sprintf("cluster%d", i),
+		Tier:     pick(g, Admin, Baseline),
+		Priority: g.IntN(3),
+		Subject:  g.clusterPods(),
+	}
 	if g.chance(50) {
 		p.Subject = ClusterPeer{Namespaces: new(clusterparts.Selector)}
 	}
@@ -245,7 +268,10 @@ func (g *generator) clusterRule(d Direction) ClusterRule {
 		r.Peers = append(r.Peers, q)
 	}
 	for range g.IntN(3) {
-		q := Port{Protocol: pick(g, "", clusterparts.TCP, clusterparts.UDP, clusterparts.SCTP), Port: pick[uint16](g, 1, 53, 80, 81)}
+		q := Port{
+			Protocol: pick(g, "", clusterparts.TCP, clusterparts.UDP, clusterparts.SCTP),
+			Port:     pick[uint16](g, 1, 53, 80, 81),
+		}
 		switch {
 		case pods && g.chance(40):
 			q = Port{Name: pick(g, "http", "dns", "x")}
@@ -264,7 +290,10 @@ func (g *generator) clusterRule(d Direction) ClusterRule {
 func (g *generator) resolved() map[domainAddr]bool {
 	names := map[domainAddr]bool{}
 	for range g.IntN(20) {
-		names[domainAddr{pick(g, "a.example", "b.a.example", "c.b.a.example", "ba.example", "example"), pick(g, addrs4, addrs6)[g.IntN(32)]}] = true
+		names[domainAddr{
+			pick(g, "a.example", "b.a.example", "c.b.a.example", "ba.example", "example"),
+			pick(g, addrs4, addrs6)[g.IntN(32)],
+		}] = true
 	}
 	return names
 }
@@ -285,13 +314,15 @@ var (
 		for i := range 32 {
 			list = append(list, netip.AddrFrom4([4]byte{10, 0, 0, byte(i)}))
 		}
-		return append(list, netip.MustParseAddr("0.0.0.0"), netip.MustParseAddr("255.255.255.255"), netip.MustParseAddr("9.255.255.255"), netip.MustParseAddr("11.0.0.0"), netip.MustParseAddr("255.0.0.7"))
+		return append(list, netip.MustParseAddr("0.0.0.0"), netip.MustParseAddr("255.255.255.255"),
+			netip.MustParseAddr("9.255.255.255"), netip.MustParseAddr("11.0.0.0"), netip.MustParseAddr("255.0.0.7"))
 	}()
 	addrs6 = func() (list []netip.Addr) {
 		for i := range 32 {
 			list = append(list, netip.AddrFrom16([16]byte{0: 0xfd, 15: byte(i)}))
 		}
-		return append(list, netip.MustParseAddr("::"), netip.MustParseAddr("ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff"), netip.MustParseAddr("fc00::"), netip.MustParseAddr("fe00::"))
+		return append(list, netip.MustParseAddr("::"), netip.MustParseAddr("ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff"),
+			netip.MustParseAddr("fc00::"), netip.MustParseAddr("fe00::"))
 	}()
 )
 
@@ -315,8 +346,8 @@ func (g *generator) flow() Flow {
 	return f
 }
 
-// coverageFloor returns how many interesting cases a random test must meet: n at full scale, and fewer in the small samples
-// below it, which vary much more.
+// coverageFloor returns how many interesting cases a random test must meet: n at full scale, and fewer in the small
+// samples below it, which vary much more.
 func coverageFloor(n int) int {
 	if scale.Factor() < 1 {
 		return n / 4

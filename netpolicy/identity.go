@@ -12,8 +12,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
-// peerGroup is an interned peerSelection. Rules with equal selections share it, so that a selector is evaluated once per pod
-// however many policies use it.
+// peerGroup is an interned peerSelection. Rules with equal selections share it, so that a selector is evaluated once
+// per pod however many policies use it.
 type peerGroup struct {
 	peerSelection
 	id   contentID
@@ -49,8 +49,8 @@ func newPeerGroup(p peerSelection) *peerGroup {
 	return &peerGroup{peerSelection: p, text: text}
 }
 
-// identity is everything that rules can observe about an address: its groups, and its named ports that egress rules use.
-// Indistinguishable addresses share one identity.
+// identity is everything that rules can observe about an address: its groups, and its named ports that egress rules
+// use. Indistinguishable addresses share one identity.
 type identity struct {
 	id     contentID
 	groups []contentID // sorted
@@ -78,11 +78,12 @@ type namedPort struct {
 }
 
 func (p namedPort) compareTo(q namedPort) int {
-	return cmp.Or(strings.Compare(string(p.proto), string(q.proto)), strings.Compare(p.name, q.name), cmp.Compare(p.port, q.port))
+	return cmp.Or(strings.Compare(string(p.proto), string(q.proto)), strings.Compare(p.name, q.name),
+		cmp.Compare(p.port, q.port))
 }
 
-// policyClass is the policies of one tier that apply to a pod in one direction, plus, for ingress, the pod's numbers for
-// their named ports. Pods share equal classes. Editing a policy creates a new policyClass value with the same ID.
+// policyClass is the policies of one tier that apply to a pod in one direction, plus, for ingress, the pod's numbers
+// for their named ports. Pods share equal classes. Editing a policy creates a new policyClass value with the same ID.
 type policyClass struct {
 	id          contentID
 	direction   directionIndex

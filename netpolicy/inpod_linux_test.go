@@ -22,8 +22,8 @@ func isolateBothWays(t testing.TB, app, from string) NetworkPolicy {
 	return p
 }
 
-// In-pod enforcement allows only pod-local traffic until the policies include the pod. Addresses that the pod does not own
-// are always blocked.
+// In-pod enforcement allows only pod-local traffic until the policies include the pod. Addresses that the pod does not
+// own are always blocked.
 func TestInsideFailsClosed(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -37,7 +37,12 @@ func TestInsideFailsClosed(t *testing.T) {
 	}
 	within := func(when string) {
 		t.Helper()
-		for _, f := range []Flow{tcpFlow(lo[0], lo[0], 80), tcpFlow(lo[1], lo[1], 80), tcpFlow(addrs4[16], addrs4[16], 80), tcpFlow(addrs6[16], addrs6[16], 80)} {
+		for _, f := range []Flow{
+			tcpFlow(lo[0], lo[0], 80),
+			tcpFlow(lo[1], lo[1], 80),
+			tcpFlow(addrs4[16], addrs4[16], 80),
+			tcpFlow(addrs6[16], addrs6[16], 80),
+		} {
 			if !s.canConnect(f, true) {
 				t.Errorf("%s: %v does not pass", when, f)
 			}
@@ -69,7 +74,8 @@ func TestInsideFailsClosed(t *testing.T) {
 	}
 	c, err := e.Counters(t.Context())
 	s.must(err)
-	if c.Unknown.Packets == 0 || c.Ingress.Denied.Packets == 0 || c.Ingress.Allowed.Packets == 0 || c.Egress.Denied.Packets == 0 {
+	if c.Unknown.Packets == 0 || c.Ingress.Denied.Packets == 0 || c.Ingress.Allowed.Packets == 0 ||
+		c.Egress.Denied.Packets == 0 {
 		t.Errorf("%+v", c)
 	}
 
@@ -101,8 +107,8 @@ func TestInsideFailsClosed(t *testing.T) {
 	}
 }
 
-// Pods on one bridge bypass the node's rules, but are filtered inside. Neighbour discovery works, and link-local addresses
-// are blocked.
+// Pods on one bridge bypass the node's rules, but are filtered inside. Neighbour discovery works, and link-local
+// addresses are blocked.
 func TestInsideOnBridge(t *testing.T) {
 	t.Parallel()
 	n := nstest.New(t)
@@ -133,7 +139,8 @@ func TestInsideOnBridge(t *testing.T) {
 		t.Fatalf("%v does not work without policies", local)
 	}
 	w := siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no"))
-	s.must(s.openEnforcers(true, Config{OnClose: Remove}, w.Pods...).apply(t.Context(), mustNew(t, w, onlyFrom(t, "web", "ok"))))
+	s.must(s.openEnforcers(true, Config{OnClose: Remove}, w.Pods...).apply(t.Context(),
+		mustNew(t, w, onlyFrom(t, "web", "ok"))))
 	s.expectConnect(true, 1, 0, 80)
 	s.expectConnect(false, 1, 0, 81)
 	s.expectConnect(false, 2, 0, 80)
@@ -170,7 +177,8 @@ func TestInsideDenied(t *testing.T) {
 			s.expectConnect(true, d.from, d.to, 80)
 			if len(logged) > 0 {
 				x := <-logged
-				if x.Direction == d.direction && x.Src == pods[d.from].Key() && x.Dst == pods[d.to].Key() && strings.Contains(x.String(), "isolated") {
+				if x.Direction == d.direction && x.Src == pods[d.from].Key() && x.Dst == pods[d.to].Key() &&
+					strings.Contains(x.String(), "isolated") {
 					break
 				}
 			}
@@ -188,7 +196,10 @@ func TestInsideDenied(t *testing.T) {
 func TestInsideThroughVIP(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	vips := map[netip.Addr]netip.Addr{netip.MustParseAddr("10.96.0.1"): addrs4[16], netip.MustParseAddr("10.96.0.2"): addrs4[17]}
+	vips := map[netip.Addr]netip.Addr{
+		netip.MustParseAddr("10.96.0.1"): addrs4[16],
+		netip.MustParseAddr("10.96.0.2"): addrs4[17],
+	}
 	inside := s.hosts[addrs4[16]]
 	proxy, err := nft.Open(nft.Config{NetNS: inside.Path(), Table: "vip"})
 	s.must(err)
@@ -197,14 +208,20 @@ func TestInsideThroughVIP(t *testing.T) {
 	for vip, to := range vips {
 		dnat.Rules = append(dnat.Rules, nft.Rule{ID: vip.String(), Exprs: append(nft.IPv4.Match(),
 			nft.IPv4.DstAddr(nft.R1), nft.Compare(nft.Eq, nft.R1, string(nft.Bytes(nil).Addr(vip))),
-			nft.LoadData(nft.R2, string(nft.Bytes(nil).Addr(to))), nft.LoadData(nft.R3, nft.U16(80)), nft.IPv4.DNAT(nft.R2, nft.R3))})
+			nft.LoadData(nft.R2, string(nft.Bytes(nil).Addr(to))), nft.LoadData(nft.R3, nft.U16(80)),
+			nft.IPv4.DNAT(nft.R2, nft.R3))})
 	}
 	_, err = proxy.Sync(t.Context(), &nft.Plan{Table: "vip", Chains: []nft.Chain{dnat}})
 	s.must(err)
 	w := siteWorld(sitePod(0, "web"), sitePod(1, "ok"))
 	e := s.openEnforcers(true, Config{OnClose: Remove}, w.Pods[0])[0]
-	out := NetworkPolicy{Namespace: "n1", Name: "out", PodSelector: mustSelector(t, "app=web"), Types: []Direction{Ingress, Egress},
-		Egress: []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=ok")}}, Ports: []Port{{Port: 80}}}}}
+	out := NetworkPolicy{
+		Namespace:   "n1",
+		Name:        "out",
+		PodSelector: mustSelector(t, "app=web"),
+		Types:       []Direction{Ingress, Egress},
+		Egress:      []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=ok")}}, Ports: []Port{{Port: 80}}}},
+	}
 	none := out
 	none.Egress = nil
 	deny := ClusterPolicy{Name: "no", Tier: Admin, Subject: ClusterPeer{Namespaces: mustSelector(t, "")},

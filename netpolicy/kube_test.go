@@ -28,19 +28,22 @@ type kubePolicies struct {
 		Protocol clusterparts.Protocol
 		Port     uint16
 	}
-	Answers string // by source, destination and port: 1 where the egress side allows, and 2 more where the ingress side does
+	// By source, destination and port: 1 where the egress side allows, and 2 more where the ingress side does.
+	Answers string
 
 	Manifest json.RawMessage
 	Faults   []string // paths, or "!" and the field where Kubernetes stopped to decode
 }
 
-// TestAsKube compares with what Cyclonus' matcher (v0.5.6) says of all flows under 2,000 random sets of policies, and with the fields
-// that Kubernetes 1.37.0 itself finds at fault in 2,000 random manifests, when it decodes strictly, fills in defaults and validates:
+// TestAsKube compares with what Cyclonus' matcher (v0.5.6) says of all flows under 2,000 random sets of policies, and
+// with the fields that Kubernetes 1.37.0 itself finds at fault in 2,000 random manifests, when it decodes strictly,
+// fills in defaults and validates:
 //
 //	bench/peers/build kube && bench/.peers/kube policies 2000 1 | gzip -9n >netpolicy/testdata/kube-1.37.0.jsonl.gz
 //
-// The nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names. The matcher's selectors have two faults, which the
-// generator goes around: NotIn does not match where the key is absent, and a label that must be empty may be absent.
+// The nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names. The matcher's selectors have two faults,
+// which the generator goes around: NotIn does not match where the key is absent, and a label that must be empty may be
+// absent.
 func TestAsKube(t *testing.T) {
 	oneIn := scale.ForRace(1, 10)
 	sets, flows, refused, wrong := 0, 0, 0, 0
@@ -111,7 +114,11 @@ func (k kubePolicies) flows() func(func(Flow, byte) bool) {
 					continue
 				}
 				for _, q := range k.Ports {
-					f := Flow{Src: netip.AddrPortFrom(src, 40000), Dst: netip.AddrPortFrom(dst, q.Port), Proto: q.Protocol}
+					f := Flow{
+						Src:   netip.AddrPortFrom(src, 40000),
+						Dst:   netip.AddrPortFrom(dst, q.Port),
+						Proto: q.Protocol,
+					}
 					n++
 					if !yield(f, k.Answers[n-1]-'0') {
 						return
@@ -135,8 +142,11 @@ func (k kubePolicies) faults() (ours, theirs []string) {
 			return nil, nil // there we stop; Kubernetes takes "Kind" for kind, and goes on
 		}
 	}
-	if len(k.Faults) == 1 && k.Faults[0][0] == '!' { // there Kubernetes stopped; we go on, and name the item, or the label
-		if slices.ContainsFunc(ours, func(p string) bool { return isWithinPath(listIndexPattern.ReplaceAllString(p, ""), k.Faults[0][1:]) }) {
+	if len(k.Faults) == 1 && k.Faults[0][0] == '!' {
+		// There Kubernetes stopped; we go on, and name the item, or the label.
+		if slices.ContainsFunc(ours, func(p string) bool {
+			return isWithinPath(listIndexPattern.ReplaceAllString(p, ""), k.Faults[0][1:])
+		}) {
 			return nil, nil
 		}
 		return ours, k.Faults
@@ -155,9 +165,9 @@ func (k kubePolicies) faults() (ours, theirs []string) {
 
 var listIndexPattern = regexp.MustCompile(`\[\d+\]`)
 
-// isConsequenceOf reports whether an error at path may follow from f. Unlike Decode, Kubernetes validates the second of two
-// duplicate fields, skips unknown fields and overlong lists of types, and compares a block's exceptions and a range's end
-// with values that it has already rejected.
+// isConsequenceOf reports whether an error at path may follow from f. Unlike Decode, Kubernetes validates the second of
+// two duplicate fields, skips unknown fields and overlong lists of types, and compares a block's exceptions and a
+// range's end with values that it has already rejected.
 func isConsequenceOf(path string, f *clusterparts.FieldError) bool {
 	whole, field := f.Path[:strings.LastIndex(f.Path, ".")+1], f.Path[strings.LastIndex(f.Path, ".")+1:]
 	switch {

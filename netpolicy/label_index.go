@@ -6,15 +6,15 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// labelIndex finds the selectors that may match a pod. Most selectors require one of a few values for some label, and are
-// listed under each of those values; the others are not indexed. A pod is thus only matched against selectors that share a
-// label with it.
+// labelIndex finds the selectors that may match a pod. Most selectors require one of a few values for some label, and
+// are listed under each of those values; the others are not indexed. A pod is thus only matched against selectors that
+// share a label with it.
 type labelIndex[K trieKey, V any] struct {
 	byLabel persistentMap[stringKey, *labelBucket[K, V]]
 }
 
-// labelBucket lists the entries of one label. A list is several times faster than a trie to fill and to walk, at the price of
-// one copy for each snapshot that changes it.
+// labelBucket lists the entries of one label. A list is several times faster than a trie to fill and to walk, at the
+// price of one copy for each snapshot that changes it.
 type labelBucket[K trieKey, V any] struct {
 	owner   *editToken
 	entries []trieEntry[K, V]

@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// AnnotationLimits is the annotation that carries the Limit of rules in JSON, as in "ingress[0]=100,egress[2]=5", because
-// Kubernetes has no field for it. In Go, set the rules' Limit fields instead.
+// AnnotationLimits is the annotation that carries the Limit of rules in JSON, as in "ingress[0]=100,egress[2]=5",
+// because Kubernetes has no field for it. In Go, set the rules' Limit fields instead.
 const AnnotationLimits = "clusterparts.github.io/limits"
 
 const limitsPath = "metadata.annotations[" + AnnotationLimits + "]"
@@ -48,7 +48,8 @@ func (f *validator) decodeLimits(annotations clusterparts.Labels, limits func() 
 		name, number, _ := strings.Cut(strings.TrimSpace(part), "=")
 		n, err := strconv.ParseUint(number, 10, 32)
 		if to := rules[name]; to == nil || err != nil || n == 0 {
-			f.addFault(limitsPath, "%q must be an existing rule, '=' and a number of connections per second, as in ingress[0]=100", part)
+			f.addFault(limitsPath,
+				"%q must be an existing rule, '=' and a number of connections per second, as in ingress[0]=100", part)
 		} else {
 			*to = uint32(n)
 		}

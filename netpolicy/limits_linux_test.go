@@ -13,7 +13,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// flood starts n UDP flows, waits until each is either answered or counted as limited by e, and returns how many were answered.
+// flood starts n UDP flows, waits until each is either answered or counted as limited by e, and returns how many were
+// answered.
 func (s *site) flood(e *Enforcer, from, to netip.Addr, port uint16, n int) int {
 	s.t.Helper()
 	limited := func() int {
@@ -28,7 +29,8 @@ func (s *site) flood(e *Enforcer, from, to netip.Addr, port uint16, n int) int {
 	for range n {
 		// A reused source port would make the flow an established one.
 		s.floodPorts++
-		c, err := s.hosts[from].ListenPacket(s.t.Context(), "udp", netip.AddrPortFrom(from, 10000+s.floodPorts%50000).String())
+		c, err := s.hosts[from].ListenPacket(s.t.Context(),
+			"udp", netip.AddrPortFrom(from, 10000+s.floodPorts%50000).String())
 		s.must(err)
 		defer c.Close()
 		_, err = c.WriteTo([]byte("x"), net.UDPAddrFromAddrPort(netip.AddrPortFrom(to, port)))
@@ -47,13 +49,14 @@ func (s *site) flood(e *Enforcer, from, to netip.Addr, port uint16, n int) int {
 	return len(answers)
 }
 
-// maxWithinLimit returns how many flows a limit may have allowed since start: a full bucket, and a refill per second begun.
+// maxWithinLimit returns how many flows a limit may have allowed since start: a full bucket, and a refill per second
+// begun.
 func maxWithinLimit(limit int, start time.Time) int {
 	return limit * (2 + int(time.Since(start)/time.Second))
 }
 
-// New connections over a rule's limit, which both families share, are dropped, counted and logged as limited. Established
-// connections and other rules are unaffected.
+// New connections over a rule's limit, which both families share, are dropped, counted and logged as limited.
+// Established connections and other rules are unaffected.
 func TestLimit(t *testing.T) {
 	t.Parallel()
 	for _, inside := range []bool{false, true} {
@@ -104,13 +107,23 @@ func TestLimit(t *testing.T) {
 			if len(logged) == 0 {
 				t.Fatal("nothing was logged")
 			}
-			if d := <-logged; !d.Limited || d.Direction != Ingress || !strings.HasSuffix(d.String(), "too many a second: rule (NetworkPolicy n1/web-from-ok ingress[0]), at most 10 a second") {
+			d := <-logged
+			if !d.Limited || d.Direction != Ingress || !strings.HasSuffix(d.String(),
+				"too many a second: rule (NetworkPolicy n1/web-from-ok ingress[0]), at most 10 a second") {
 				t.Errorf("%+v: %v", d, d)
 			}
 
 			// With a ClusterPolicy, excess connections do not fall through to later rules.
 			all := []ClusterPeer{{Namespaces: mustSelector(t, "")}}
-			admin := ClusterPolicy{Name: "few", Tier: Admin, Subject: all[0], Ingress: []ClusterRule{{Action: Accept, Peers: all, Ports: udp(53), Limit: 5}, {Action: Accept, Peers: all}}}
+			admin := ClusterPolicy{
+				Name:    "few",
+				Tier:    Admin,
+				Subject: all[0],
+				Ingress: []ClusterRule{
+					{Action: Accept, Peers: all, Ports: udp(53), Limit: 5},
+					{Action: Accept, Peers: all},
+				},
+			}
 			s.must(e.Apply(ctx, newPolicies(t, w, Objects{ClusterPolicies: []ClusterPolicy{admin}})))
 			start = time.Now()
 			if n := s.flood(e, addrs4[18], addrs4[16], 53, 100); n < 5 || n > maxWithinLimit(5, start) {

@@ -21,13 +21,18 @@ func TestLimitsInManifests(t *testing.T) {
 		t.Errorf("%+v", p)
 	}
 	data, err := json.Marshal(p)
-	if err != nil || !strings.Contains(string(data), `"clusterparts.github.io/limits":"egress[0]=5,ingress[1]=100"`) || !strings.Contains(string(data), `"a":"b"`) {
+	if err != nil || !strings.Contains(string(data), `"clusterparts.github.io/limits":"egress[0]=5,ingress[1]=100"`) ||
+		!strings.Contains(string(data), `"a":"b"`) {
 		t.Errorf("%s %v", data, err)
 	}
 	roundTrip(t, p)
-	for _, limits := range []string{"", "ingress[2]=1", "ingress[0]=0", "ingress[0]", "ingress[0]=4294967296", "ingress=1", "ingress[0]=1;egress[0]=1"} {
+	for _, limits := range []string{
+		"", "ingress[2]=1", "ingress[0]=0", "ingress[0]", "ingress[0]=4294967296", "ingress=1",
+		"ingress[0]=1;egress[0]=1",
+	} {
 		_, err := Decode(strings.NewReader(doc(limits)))
-		if list := fieldErrors(err); len(list) != 1 || list[0].Path != "metadata.annotations[clusterparts.github.io/limits]" {
+		list := fieldErrors(err)
+		if len(list) != 1 || list[0].Path != "metadata.annotations[clusterparts.github.io/limits]" {
 			t.Errorf("%q: %v", limits, err)
 		}
 	}
@@ -36,7 +41,8 @@ func TestLimitsInManifests(t *testing.T) {
 		t.Error("limits stand in two places")
 	}
 
-	cluster := strings.Replace(namedClusterPolicy("c", tierAdmin+`,"subject":`+podsOf("x")+`,"ingress":[{"action":"Accept","from":[`+podsOf("y")+`]},{"action":"Deny","from":[`+podsOf("z")+`]}]`),
+	cluster := strings.Replace(namedClusterPolicy("c", tierAdmin+`,"subject":`+podsOf("x")+
+		`,"ingress":[{"action":"Accept","from":[`+podsOf("y")+`]},{"action":"Deny","from":[`+podsOf("z")+`]}]`),
 		`"metadata":{`, `"metadata":{"annotations":{"clusterparts.github.io/limits":"ingress[0]=7"},`, 1)
 	c := clusterPolicies(t, cluster)[0]
 	if c.Ingress[0].Limit != 7 || c.Validate() != nil {
@@ -52,9 +58,17 @@ func TestLimitsInManifests(t *testing.T) {
 // The explanation names the limit that applies.
 func TestWhichLimit(t *testing.T) {
 	limited := func(name string, limit uint32, peers ...Peer) NetworkPolicy {
-		return NetworkPolicy{Namespace: "a", Name: name, PodSelector: mustSelector(t, "app=y"), Types: []Direction{Ingress}, Ingress: []Rule{{Peers: peers, Limit: limit}}}
+		return NetworkPolicy{
+			Namespace:   "a",
+			Name:        name,
+			PodSelector: mustSelector(t, "app=y"),
+			Types:       []Direction{Ingress},
+			Ingress:     []Rule{{Peers: peers, Limit: limit}},
+		}
 	}
-	few, more, free := limited("few", 5, Peer{Pods: mustSelector(t, "app=x")}), limited("more", 10), limited("quite-free", 0)
+	few := limited("few", 5, Peer{Pods: mustSelector(t, "app=x")})
+	more := limited("more", 10)
+	free := limited("quite-free", 0)
 	f := Flow{Src: addrPort(tableAddrs["x"] + ":1"), Dst: addrPort(tableAddrs["y"] + ":80")}
 	for _, c := range []struct {
 		policies []NetworkPolicy

@@ -19,23 +19,24 @@ type Problem string
 const (
 	// SelectsNothing: a policy, or a selector in one of its rules, selects nothing. A label may be misspelt.
 	SelectsNothing Problem = "chooses nobody"
-	// ChangesNothing: without the policy or rule, each direction would allow the same flows between the current pods and all
-	// addresses. (When you delete such a rule, note that a policy without Types isolates egress only while it has an egress
-	// rule.) A NetworkPolicy without rules is not reported, since a default deny is meant for future pods. Neither is a
-	// policy whose pods are subject to a rule with a limit.
+	// ChangesNothing: without the policy or rule, each direction would allow the same flows between the current pods
+	// and all addresses. (When you delete such a rule, note that a policy without Types isolates egress only while it
+	// has an egress rule.) A NetworkPolicy without rules is not reported, since a default deny is meant for future
+	// pods. Neither is a policy whose pods are subject to a rule with a limit.
 	ChangesNothing Problem = "changes nothing"
 	// AllowsTheWorld: a rule accepts any peer, or a network larger than a /7.
 	AllowsTheWorld Problem = "allows the world"
 	// ForgetsDNS: the policies allow pods some egress, but none to port 53.
 	ForgetsDNS Problem = "forgets DNS"
-	// EqualPriorities: ClusterPolicies of the same tier and priority apply to the same pods. Kubernetes leaves their order
-	// undefined; this package orders them by name.
+	// EqualPriorities: ClusterPolicies of the same tier and priority apply to the same pods. Kubernetes leaves their
+	// order undefined; this package orders them by name.
 	EqualPriorities Problem = "equal priorities"
-	// DNSOnlyToService: the policies allow port 53 only to a service's address. They see the endpoint's address that it was
-	// translated to, so the pods have no DNS, unless a cache on the node has that address. Only LintWithServices finds this.
+	// DNSOnlyToService: the policies allow port 53 only to a service's address. They see the endpoint's address that it
+	// was translated to, so the pods have no DNS, unless a cache on the node has that address. Only LintWithServices
+	// finds this.
 	DNSOnlyToService Problem = "allows DNS only to a service's address"
-	// SelectsHostNetwork: a selector names a host-network pod by its labels, or an ingress rule by its namespace. Such a pod
-	// counts as its node, so the selector has no effect on it.
+	// SelectsHostNetwork: a selector names a host-network pod by its labels, or an ingress rule by its namespace. Such
+	// a pod counts as its node, so the selector has no effect on it.
 	SelectsHostNetwork Problem = "selects a host-network pod"
 )
 
@@ -45,7 +46,9 @@ const (
 const ChoosesNobody = SelectsNothing
 
 // problemOrder sorts findings about the same rule.
-var problemOrder = []Problem{SelectsNothing, ChangesNothing, AllowsTheWorld, ForgetsDNS, EqualPriorities, DNSOnlyToService, SelectsHostNetwork}
+var problemOrder = []Problem{
+	SelectsNothing, ChangesNothing, AllowsTheWorld, ForgetsDNS, EqualPriorities, DNSOnlyToService, SelectsHostNetwork,
+}
 
 // Finding is a likely mistake in valid policies.
 type Finding struct {
@@ -54,14 +57,19 @@ type Finding struct {
 	Detail  string    // the selector that matches nothing, or one affected pod; may be empty
 }
 
-// Lint returns likely mistakes, sorted by policy. Everything reported as ChangesNothing can be deleted together. Lint finds
-// nothing if there are no pods.
+// Lint returns likely mistakes, sorted by policy. Everything reported as ChangesNothing can be deleted together. Lint
+// finds nothing if there are no pods.
 func (p *Policies) Lint() []Finding { return p.LintWithServices(nil) }
 
 // LintWithServices is Lint, and also finds DNSOnlyToService.
 func (p *Policies) LintWithServices(services []clusterparts.Service) []Finding {
 	s := snapshotOf(p)
-	l := &linter{s: s, portSets: newPortSetCache(), inUse: map[contentID]bool{}, stacksByPolicy: map[string][]*policyStack{}}
+	l := &linter{
+		s:              s,
+		portSets:       newPortSetCache(),
+		inUse:          map[contentID]bool{},
+		stacksByPolicy: map[string][]*policyStack{},
+	}
 	if !l.collectStacks() {
 		return nil
 	}
@@ -71,7 +79,8 @@ func (p *Policies) LintWithServices(services []clusterparts.Service) []Finding {
 	for _, t := range l.stacks {
 		l.lintStack(t, reported)
 	}
-	for _, policy := range slices.Backward(s.sortedPolicies()) { // backwards, so that the first of two duplicates is kept
+	for _, policy := range slices.Backward(s.sortedPolicies()) {
+		// Backwards, so that the first of two duplicates is kept.
 		l.lintPolicy(policy)
 		l.lintHostNetwork(policy)
 	}
@@ -83,8 +92,10 @@ func (p *Policies) LintWithServices(services []clusterparts.Service) []Finding {
 func compareFindings(a, b Finding) int {
 	x, y := a.By[0], b.By[0]
 	return cmp.Or(strings.Compare(x.Kind, y.Kind), strings.Compare(x.Object, y.Object),
-		cmp.Compare(slices.Index(directions[:], x.Direction), slices.Index(directions[:], y.Direction)), cmp.Compare(x.Rule, y.Rule),
-		cmp.Compare(slices.Index(problemOrder, a.Problem), slices.Index(problemOrder, b.Problem)), strings.Compare(a.Detail, b.Detail))
+		cmp.Compare(slices.Index(directions[:], x.Direction), slices.Index(directions[:], y.Direction)),
+		cmp.Compare(x.Rule, y.Rule),
+		cmp.Compare(slices.Index(problemOrder, a.Problem), slices.Index(problemOrder, b.Problem)),
+		strings.Compare(a.Detail, b.Detail))
 }
 
 func (f Finding) String() string {
@@ -137,8 +148,8 @@ func (s *snapshot) sortedPolicies() (all []*compiledPolicy) {
 	return all
 }
 
-// collectStacks finds the distinct stacks and what they allow. It returns false if there is no pod that policies could apply
-// to.
+// collectStacks finds the distinct stacks and what they allow. It returns false if there is no pod that policies could
+// apply to.
 func (l *linter) collectStacks() bool {
 	ends := partitionEnds(nil, l.s)
 	var baseline []*compiledPolicy
@@ -159,8 +170,13 @@ func (l *linter) collectStacks() bool {
 			l.inUse[g] = true
 		}
 		if len(p.claimed) == 0 { // treat it as if it had its address already
-			x := &identity{groups: p.groups, ports: slices.DeleteFunc(slices.Clone(p.ports), func(q namedPort) bool { return !l.s.isUsedByEgress(q) })}
-			ends = append(ends, flowEnd{pods: []string{p.key}, views: [2]endView{1: {idents: [len(nft.IPFamilies)]*identity{x, x}, classes: p.classes}}})
+			x := &identity{groups: p.groups, ports: slices.DeleteFunc(slices.Clone(p.ports), func(q namedPort) bool {
+				return !l.s.isUsedByEgress(q)
+			})}
+			ends = append(ends, flowEnd{
+				pods:  []string{p.key},
+				views: [2]endView{1: {idents: [len(nft.IPFamilies)]*identity{x, x}, classes: p.classes}},
+			})
 		}
 		for d := range numDirections {
 			t := &policyStack{tierPolicies: l.s.policiesOfClasses(p.classes[d]), direction: d, pod: p.key}
@@ -246,7 +262,9 @@ func (l *linter) lintPolicy(p *compiledPolicy) {
 			case l.replaceIfEquivalent(p.key, p.tier, &reduced):
 				l.addFinding(ChangesNothing, "", r.ruleRef())
 				p = &reduced
-			case r.action == Accept && (r.anyPeer || slices.ContainsFunc(r.selections, func(q peerSelection) bool { return q.block != nil && q.block.CIDR.Bits() < minPrivatePrefixBits })):
+			case r.action == Accept && (r.anyPeer || slices.ContainsFunc(r.selections, func(q peerSelection) bool {
+				return q.block != nil && q.block.CIDR.Bits() < minPrivatePrefixBits
+			})):
 				l.addFinding(AllowsTheWorld, "", r.ruleRef())
 			}
 		}
@@ -290,8 +308,8 @@ func (l *linter) selectsAnyNode(of *clusterparts.Selector) bool {
 	return false
 }
 
-// replaceIfEquivalent replaces a policy in all stacks, or removes it if by is nil, provided that they still allow the same
-// flows. It reports whether it did.
+// replaceIfEquivalent replaces a policy in all stacks, or removes it if by is nil, provided that they still allow the
+// same flows. It reports whether it did.
 func (l *linter) replaceIfEquivalent(key string, tier tierIndex, by *compiledPolicy) bool {
 	stacks := l.stacksByPolicy[key]
 	next := make([]tierPolicies, len(stacks))

@@ -13,7 +13,8 @@ import (
 const (
 	dnsPort = 53
 
-	// maxServiceRangeBits is the size of kubeadm's default range for services. A larger block is probably meant to cover pods too.
+	// maxServiceRangeBits is the size of kubeadm's default range for services. A larger block is probably meant to
+	// cover pods too.
 	maxServiceRangeBits = 20
 )
 
@@ -34,7 +35,8 @@ func (l *linter) allowsDNSOnlyToService(t *policyStack) bool {
 	for _, p := range slices.Concat(t.byTier[adminTier], t.byTier[standardTier]) {
 		for i := range p.rules[dirEgress] {
 			r := &p.rules[dirEgress][i]
-			if r.action == Accept && l.mayMatchDNS(r) && (r.anyPeer || slices.ContainsFunc(r.selections, l.reachesBeyondServices)) {
+			if r.action == Accept && l.mayMatchDNS(r) &&
+				(r.anyPeer || slices.ContainsFunc(r.selections, l.reachesBeyondServices)) {
 				return false
 			}
 		}
@@ -94,15 +96,17 @@ func (l *linter) lintHostNetwork(p *compiledPolicy) {
 	}
 }
 
-// findNamedHostPod returns the key of a host-network pod that a selection names by its labels or, if byNamespace is set, by
-// those of its namespace. It returns "" if there is none.
+// findNamedHostPod returns the key of a host-network pod that a selection names by its labels or, if byNamespace is
+// set, by those of its namespace. It returns "" if there is none.
 func (l *linter) findNamedHostPod(selections []peerSelection, byNamespace bool) string {
 	for _, q := range selections {
-		if q.pods == nil || len(q.pods.labels.Requirements()) == 0 && (!byNamespace || len(q.pods.namespaces.Requirements()) == 0) {
+		if q.pods == nil || len(q.pods.labels.Requirements()) == 0 &&
+			(!byNamespace || len(q.pods.namespaces.Requirements()) == 0) {
 			continue
 		}
 		for _, p := range l.hostPods {
-			if sp, _ := l.s.namespaces.Get(stringKey(p.pod.Namespace)); sp.isSelectedBy(q.pods) && q.pods.matchesLabels(p.pod.Labels) {
+			sp, _ := l.s.namespaces.Get(stringKey(p.pod.Namespace))
+			if sp.isSelectedBy(q.pods) && q.pods.matchesLabels(p.pod.Labels) {
 				return p.key
 			}
 		}

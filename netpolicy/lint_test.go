@@ -34,16 +34,34 @@ func TestLint(t *testing.T) {
 			[]string{"NetworkPolicy shop/a: chooses nobody (namespace shop pods app=bd)"}},
 		{"a selector of a rule", []NetworkPolicy{policy("a", db, []Rule{from(mustSelector(t, "app=wbe"))})},
 			[]string{"NetworkPolicy shop/a ingress[0]: chooses nobody (namespace shop pods app=wbe)"}},
-		{"shadowed by another policy", []NetworkPolicy{policy("a", db, []Rule{from(web)}), policy("b", db, []Rule{from(web, Port{Name: "sql"})})},
-			[]string{"NetworkPolicy shop/b: changes nothing"}},
+		{
+			"shadowed by another policy",
+			[]NetworkPolicy{policy("a", db, []Rule{from(web)}), policy("b", db, []Rule{from(web, Port{Name: "sql"})})},
+			[]string{"NetworkPolicy shop/b: changes nothing"},
+		},
 		{"the same twice", []NetworkPolicy{policy("a", db, []Rule{from(web)}), policy("b", db, []Rule{from(web)})},
 			[]string{"NetworkPolicy shop/b: changes nothing"}},
-		{"shadowed by another rule", []NetworkPolicy{policy("a", db, []Rule{from(web, Port{Port: 80}), from(web, Port{Port: 1, EndPort: 100})})},
-			[]string{"NetworkPolicy shop/a ingress[0]: changes nothing"}},
+		{
+			"shadowed by another rule",
+			[]NetworkPolicy{policy("a", db, []Rule{from(web, Port{Port: 80}), from(web, Port{Port: 1, EndPort: 100})})},
+			[]string{"NetworkPolicy shop/a ingress[0]: changes nothing"},
+		},
 		{"a port that nobody has", []NetworkPolicy{policy("a", db, []Rule{from(web, Port{Name: "slq"})})},
 			[]string{"NetworkPolicy shop/a ingress[0]: changes nothing"}},
-		{"the world", []NetworkPolicy{policy("a", db, []Rule{{Ports: []Port{{Port: 80}}}, {Peers: []Peer{{Block: &Block{CIDR: netip.MustParsePrefix("128.0.0.0/1")}}}}, {Peers: []Peer{{Block: &Block{CIDR: netip.MustParsePrefix("fc00::/7")}}}}})},
-			[]string{"NetworkPolicy shop/a ingress[0]: allows the world", "NetworkPolicy shop/a ingress[1]: allows the world"}},
+		{
+			"the world",
+			[]NetworkPolicy{
+				policy("a", db, []Rule{
+					{Ports: []Port{{Port: 80}}},
+					{Peers: []Peer{{Block: &Block{CIDR: netip.MustParsePrefix("128.0.0.0/1")}}}},
+					{Peers: []Peer{{Block: &Block{CIDR: netip.MustParsePrefix("fc00::/7")}}}},
+				}),
+			},
+			[]string{
+				"NetworkPolicy shop/a ingress[0]: allows the world",
+				"NetworkPolicy shop/a ingress[1]: allows the world",
+			},
+		},
 		{"no DNS", []NetworkPolicy{policy("a", web, nil, from(db, Port{Port: 5432}))},
 			[]string{"NetworkPolicy shop/a: forgets DNS (shop/web)"}},
 		{"DNS by another one", []NetworkPolicy{policy("a", web, nil, from(db, Port{Port: 5432})), policy("dns", mustSelector(t, ""), nil, from(mustSelector(t, ""), Port{Protocol: clusterparts.UDP, Port: 53}))}, nil},
@@ -60,12 +78,28 @@ func TestLint(t *testing.T) {
 	cluster := func(name string, tier Tier, priority int, r ...ClusterRule) ClusterPolicy {
 		return ClusterPolicy{Name: name, Tier: tier, Priority: priority, Subject: every, Egress: r}
 	}
-	deny := ClusterRule{Action: Deny, Peers: []ClusterPeer{{Networks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}}}
-	open := ClusterRule{Action: Accept, Peers: []ClusterPeer{{Networks: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}}}, Ports: []Port{{Port: 443}}}
-	p, err := New(w, Objects{Policies: []NetworkPolicy{{Namespace: "shop", Name: "web", PodSelector: web, Types: []Direction{Egress}}}, ClusterPolicies: []ClusterPolicy{
-		cluster("a", Admin, 5, deny), cluster("b", Admin, 5, open, deny), cluster("c", Admin, 6, ClusterRule{Action: Deny, Peers: []ClusterPeer{{Namespaces: mustSelector(t, "team=x")}}}),
-		cluster("d", Baseline, 5), cluster("e", Baseline, 6, ClusterRule{Action: Deny, Peers: []ClusterPeer{every}}),
-	}})
+	deny := ClusterRule{
+		Action: Deny,
+		Peers:  []ClusterPeer{{Networks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}},
+	}
+	open := ClusterRule{
+		Action: Accept,
+		Peers:  []ClusterPeer{{Networks: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}}},
+		Ports:  []Port{{Port: 443}},
+	}
+	p, err := New(w, Objects{
+		Policies: []NetworkPolicy{{Namespace: "shop", Name: "web", PodSelector: web, Types: []Direction{Egress}}},
+		ClusterPolicies: []ClusterPolicy{
+			cluster("a", Admin, 5, deny),
+			cluster("b", Admin, 5, open, deny),
+			cluster("c", Admin, 6, ClusterRule{
+				Action: Deny,
+				Peers:  []ClusterPeer{{Namespaces: mustSelector(t, "team=x")}},
+			}),
+			cluster("d", Baseline, 5),
+			cluster("e", Baseline, 6, ClusterRule{Action: Deny, Peers: []ClusterPeer{every}}),
+		},
+	})
 	must(t, err)
 	want := []string{
 		"Admin ClusterNetworkPolicy a, Admin ClusterNetworkPolicy b: equal priorities (shop/db)",
@@ -102,7 +136,8 @@ func TestLintAgainstDiff(t *testing.T) {
 			by := f.By[0]
 			useless[by.Kind]++
 			if by.Tier != "" {
-				less.ClusterPolicies = withoutRule(less.ClusterPolicies, by, func(p *ClusterPolicy) (in, out *[]ClusterRule) { return &p.Ingress, &p.Egress })
+				less.ClusterPolicies = withoutRule(less.ClusterPolicies, by,
+					func(p *ClusterPolicy) (in, out *[]ClusterRule) { return &p.Ingress, &p.Egress })
 				continue
 			}
 			less.Policies = withoutRule(less.Policies, by, func(p *NetworkPolicy) (in, out *[]Rule) {

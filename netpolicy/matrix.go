@@ -82,7 +82,11 @@ const (
 
 func (m *Matrix) buildCells() *matrixCells {
 	c := &matrixCells{Matrix: m, index: map[string]int{}}
-	for _, t := range [...]string{cellNoPort: "no port", cellEveryPort: "every port", cellNotApplicable: "not for policies to say"} {
+	for _, t := range [...]string{
+		cellNoPort:        "no port",
+		cellEveryPort:     "every port",
+		cellNotApplicable: "not for policies to say",
+	} {
 		c.internText(t)
 	}
 	for _, g := range m.Groups {
@@ -208,21 +212,32 @@ func (m *Matrix) SVG() string {
 	}
 	size := side * len(m.Groups)
 	var b strings.Builder
-	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" font-family="monospace" font-size="10">`+"\n", size+5*side+letter*longest, top+size)
+	fmt.Fprintf(
+		&b, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" font-family="monospace" font-size="10">`+
+			"\n", size+5*side+letter*longest, top+size,
+	)
 	for i, name := range c.names {
 		row := c.rowTexts(i)
 		for from, to := 0, 0; from < len(row); from = to {
 			for to < len(row) && row[to] == row[from] {
 				to++
 			}
-			colour := [...]string{cellNoPort: "#c0392b", cellEveryPort: "#7fb77e", cellNotApplicable: "#e8e8e8", cellNotApplicable + 1: "#e9b44c"}[min(row[from], cellNotApplicable+1)]
+			colour := [...]string{
+				cellNoPort:            "#c0392b",
+				cellEveryPort:         "#7fb77e",
+				cellNotApplicable:     "#e8e8e8",
+				cellNotApplicable + 1: "#e9b44c",
+			}[min(row[from], cellNotApplicable+1)]
 			fmt.Fprintf(&b, `<rect x="%d" y="%d" width="%d" height="%d" fill="%s"><title>%s</title></rect>`+"\n",
 				from*side, top+i*side, (to-from)*side, side-1, colour, html.EscapeString(c.texts[row[from]]))
 		}
-		fmt.Fprintf(&b, `<text x="%d" y="%d">%d %s</text>`+"\n", size+side/2, top+i*side+side-3, i+1, html.EscapeString(name))
+		fmt.Fprintf(&b, `<text x="%d" y="%d">%d %s</text>`+"\n", size+side/2, top+i*side+side-3, i+1,
+			html.EscapeString(name))
 	}
 	for i := range c.names {
-		fmt.Fprintf(&b, `<text transform="translate(%d %d) rotate(-90)">%d</text><path d="M%d.5 %d v%d" stroke="white"/>`+"\n", i*side+side-3, top-3, i+1, i*side+side-1, top, size)
+		fmt.Fprintf(&b,
+			`<text transform="translate(%d %d) rotate(-90)">%d</text><path d="M%d.5 %d v%d" stroke="white"/>`+"\n",
+			i*side+side-3, top-3, i+1, i*side+side-1, top, size)
 	}
 	b.WriteString("</svg>\n")
 	return b.String()

@@ -47,7 +47,8 @@ func TestMatrixAgainstAllowed(t *testing.T) {
 		}
 		for range 50 {
 			f := g.flow()
-			if f.Src.Addr().Is4() != f.Dst.Addr().Is4() || p.podKeyAt(f.Src.Addr()) == "" && p.podKeyAt(f.Dst.Addr()) == "" || f.Src.Addr() == f.Dst.Addr() {
+			if f.Src.Addr().Is4() != f.Dst.Addr().Is4() ||
+				p.podKeyAt(f.Src.Addr()) == "" && p.podKeyAt(f.Dst.Addr()) == "" || f.Src.Addr() == f.Dst.Addr() {
 				continue
 			}
 			from, to := group(f.Src.Addr()), group(f.Dst.Addr())
@@ -70,16 +71,21 @@ func TestMatrixAgainstAllowed(t *testing.T) {
 				}
 				found := 0
 				for i, s := range table.Flows {
-					if slices.Contains(s.From, from) && slices.Contains(s.To, to) && m.Flows[i].describePorts() != "" && m.Flows[i].containsFlow(testEnd{p.podKeyAt(f.Src.Addr()), f.Src.Addr()}, testEnd{p.podKeyAt(f.Dst.Addr()), f.Dst.Addr()}, family == 6, x.Proto, x.Dst.Port()) {
+					if slices.Contains(s.From, from) && slices.Contains(s.To, to) && m.Flows[i].describePorts() != "" &&
+						m.Flows[i].containsFlow(testEnd{p.podKeyAt(f.Src.Addr()), f.Src.Addr()},
+							testEnd{p.podKeyAt(f.Dst.Addr()), f.Dst.Addr()}, family == 6, x.Proto, x.Dst.Port()) {
 						found++
 					}
 				}
 				if allowed >= 0 && (found == 1) != d.Allow {
-					t.Fatalf("seed %d: %v %v: allowed %v, in %d sets of\n%s\n%s", seed, f, x, d.Allow, found, text, describeInput(w, o))
+					t.Fatalf("seed %d: %v %v: allowed %v, in %d sets of\n%s\n%s",
+						seed, f, x, d.Allow, found, text, describeInput(w, o))
 				}
 			}
-			if allowed >= 0 && (allowed == 0 && says == "every port" || allowed == len(flows) && says == "no port" || allowed > 0 && says == "no port" || allowed < len(flows) && says == "every port") {
-				t.Fatalf("seed %d: %v: %d of %d flows allowed, the table says %q\n%s\n%s", seed, f, allowed, len(flows), says, m, describeInput(w, o))
+			if allowed >= 0 && (allowed == 0 && says == "every port" || allowed == len(flows) && says == "no port" ||
+				allowed > 0 && says == "no port" || allowed < len(flows) && says == "every port") {
+				t.Fatalf("seed %d: %v: %d of %d flows allowed, the table says %q\n%s\n%s",
+					seed, f, allowed, len(flows), says, m, describeInput(w, o))
 			}
 		}
 	}
@@ -95,7 +101,11 @@ func TestMatrix(t *testing.T) {
 		return p
 	}
 	p := mustNew(t, World{Pods: []clusterparts.Pod{
-		pod("db", db, "10.0.0.1", "fd00::1"), pod("web-0", web, "10.0.0.2", "fd00::2"), pod("web-1", web, "10.0.0.3", "fd00::3"), pod("cron", nil, "10.0.0.4", "10.0.0.5"), pod("new", nil),
+		pod("db", db, "10.0.0.1", "fd00::1"),
+		pod("web-0", web, "10.0.0.2", "fd00::2"),
+		pod("web-1", web, "10.0.0.3", "fd00::3"),
+		pod("cron", nil, "10.0.0.4", "10.0.0.5"),
+		pod("new", nil),
 	}}, NetworkPolicy{Namespace: "shop", Name: "db", PodSelector: mustSelector(t, "app=db"), Ingress: []Rule{
 		{Peers: []Peer{{Pods: mustSelector(t, "app=web")}}, Ports: []Port{{Port: 5432}}},
 		{Peers: []Peer{{Block: &Block{CIDR: netip.MustParsePrefix("10.0.0.2/31")}}}, Ports: []Port{{Protocol: clusterparts.UDP}}},

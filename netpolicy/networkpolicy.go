@@ -21,9 +21,9 @@ const (
 	Egress  Direction = "Egress"  // out of them
 )
 
-// NetworkPolicy is a NetworkPolicy of networking.k8s.io/v1. It isolates the pods that it selects in the directions of Types,
-// except for the flows that its rules allow. Its JSON form is that of Kubernetes. Do not modify it after passing it to this
-// package.
+// NetworkPolicy is a NetworkPolicy of networking.k8s.io/v1. It isolates the pods that it selects in the directions of
+// Types, except for the flows that its rules allow. Its JSON form is that of Kubernetes. Do not modify it after passing
+// it to this package.
 type NetworkPolicy struct {
 	Namespace, Name string
 	Labels          clusterparts.Labels
@@ -39,9 +39,9 @@ type NetworkPolicy struct {
 type Rule struct {
 	Peers []Peer // empty: any peer
 	Ports []Port // empty: every port of every protocol, ICMP too
-	// Limit is the maximum number of new connections per second, per Enforcer and over all its pods; the excess is dropped.
-	// Each packet before the first reply counts as a connection. If several rules match, the most permissive one decides. In
-	// JSON it is stored in AnnotationLimits. Default: no limit.
+	// Limit is the maximum number of new connections per second, per Enforcer and over all its pods; the excess is
+	// dropped. Each packet before the first reply counts as a connection. If several rules match, the most permissive
+	// one decides. In JSON it is stored in AnnotationLimits. Default: no limit.
 	Limit uint32
 }
 
@@ -84,8 +84,8 @@ func (p *NetworkPolicy) rulesFor(d Direction) []Rule {
 	return p.Egress
 }
 
-// Validate returns all invalid fields of p as joined *clusterparts.FieldError values with Kubernetes' field paths, or nil. It
-// applies the rules of Kubernetes 1.37 with strict CIDRs: no host bits and no IPv4-mapped addresses.
+// Validate returns all invalid fields of p as joined *clusterparts.FieldError values with Kubernetes' field paths, or
+// nil. It applies the rules of Kubernetes 1.37 with strict CIDRs: no host bits and no IPv4-mapped addresses.
 func (p NetworkPolicy) Validate() error {
 	f := newValidator(kindNetworkPolicy + " " + p.Key())
 	p.validate(f)
@@ -150,7 +150,8 @@ func (q *Port) validatePolicyPort(f *validator, path string) {
 
 func (q *Peer) validate(f *validator, path string) {
 	block := q.Block != nil || f.isUnreadable(path+".ipBlock")
-	pods := q.Pods != nil || q.Namespaces != nil || f.isUnreadable(path+".podSelector") || f.isUnreadable(path+".namespaceSelector")
+	pods := q.Pods != nil || q.Namespaces != nil || f.isUnreadable(path+".podSelector") ||
+		f.isUnreadable(path+".namespaceSelector")
 	switch {
 	case !block && !pods:
 		f.addFault(path, "needs podSelector, namespaceSelector or ipBlock")

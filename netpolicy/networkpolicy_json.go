@@ -11,9 +11,9 @@ import (
 
 const apiVersion = "networking.k8s.io/v1"
 
-// UnmarshalJSON reads a NetworkPolicy as Decode does, except that apiVersion and kind may both be omitted. After an error, p
-// isolates the selected pods and has no rules, or is zero if its name or pod selector is unusable. Passing p to a Tracker
-// anyway therefore fails closed, even for a policy written by a later Kubernetes.
+// UnmarshalJSON reads a NetworkPolicy as Decode does, except that apiVersion and kind may both be omitted. After an
+// error, p isolates the selected pods and has no rules, or is zero if its name or pod selector is unusable. Passing p
+// to a Tracker anyway therefore fails closed, even for a policy written by a later Kubernetes.
 func (p *NetworkPolicy) UnmarshalJSON(data []byte) error {
 	return unmarshalPolicy(p, data, apiVersion, kindNetworkPolicy, decodeNetworkPolicy)
 }
@@ -60,12 +60,17 @@ type portJSON struct {
 	EndPort  *int32                 `json:"endPort,omitempty"`
 }
 
-// decodeNetworkPolicy decodes and validates one policy in three phases: structure, values, semantics. Each phase skips the
-// fields that an earlier one rejected. On error it returns the fallback that UnmarshalJSON describes.
+// decodeNetworkPolicy decodes and validates one policy in three phases: structure, values, semantics. Each phase skips
+// the fields that an earlier one rejected. On error it returns the fallback that UnmarshalJSON describes.
 func decodeNetworkPolicy(data []byte, t manifest.TypeMeta, unnamed string, old bool) (NetworkPolicy, error) {
 	var j policyJSON
 	shape := manifest.Decode(data, &j)
-	p := NetworkPolicy{Namespace: j.Metadata.Namespace, Name: j.Metadata.Name, Labels: j.Metadata.Labels, Annotations: j.Metadata.Annotations}
+	p := NetworkPolicy{
+		Namespace:   j.Metadata.Namespace,
+		Name:        j.Metadata.Name,
+		Labels:      j.Metadata.Labels,
+		Annotations: j.Metadata.Annotations,
+	}
 	if p.Namespace == "" {
 		p.Namespace = "default"
 	}
@@ -97,7 +102,8 @@ func decodeNetworkPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 		p.Ingress = append(p.Ingress, f.decodePolicyRule(fmt.Sprintf("spec.ingress[%d]", i), "from", r))
 	}
 	for i, r := range j.Spec.Egress {
-		p.Egress = append(p.Egress, f.decodePolicyRule(fmt.Sprintf("spec.egress[%d]", i), "to", ruleJSON{r.Ports, r.To}))
+		p.Egress = append(p.Egress,
+			f.decodePolicyRule(fmt.Sprintf("spec.egress[%d]", i), "to", ruleJSON{r.Ports, r.To}))
 	}
 	if len(p.Types) == 0 {
 		p.Types = []Direction{Ingress}
@@ -200,8 +206,13 @@ func (p NetworkPolicy) MarshalJSON() ([]byte, error) {
 	}
 	j := policyJSON{
 		TypeMeta: manifest.TypeMeta{APIVersion: apiVersion, Kind: kindNetworkPolicy},
-		Metadata: manifest.Meta{Name: p.Name, Namespace: p.Namespace, Labels: p.Labels, Annotations: encodeLimits(p.Annotations, p.limitFields())},
-		Spec:     specJSON{PodSelector: p.PodSelector, PolicyTypes: p.Types},
+		Metadata: manifest.Meta{
+			Name:        p.Name,
+			Namespace:   p.Namespace,
+			Labels:      p.Labels,
+			Annotations: encodeLimits(p.Annotations, p.limitFields()),
+		},
+		Spec: specJSON{PodSelector: p.PodSelector, PolicyTypes: p.Types},
 	}
 	for _, r := range p.Ingress {
 		j.Spec.Ingress = append(j.Spec.Ingress, ruleJSON{ports(r.Ports), peers(r.Peers)})

@@ -24,7 +24,14 @@ func tableWorld() World {
 		if ns == "b" {
 			key = "b" + name
 		}
-		p := clusterparts.Pod{Namespace: ns, Name: name, Node: node, Labels: labels, Ports: ports, Addrs: []netip.Addr{netip.MustParseAddr(tableAddrs[key])}}
+		p := clusterparts.Pod{
+			Namespace: ns,
+			Name:      name,
+			Node:      node,
+			Labels:    labels,
+			Ports:     ports,
+			Addrs:     []netip.Addr{netip.MustParseAddr(tableAddrs[key])},
+		}
 		if a, ok := tableAddrs[key+"6"]; ok {
 			p.Addrs = append(p.Addrs, netip.MustParseAddr(a))
 		}
@@ -33,21 +40,35 @@ func tableWorld() World {
 	host := pod("a", "h", "n1", clusterparts.Labels{"app": "h"})
 	host.HostNetwork = true
 	return World{
-		Namespaces: []clusterparts.Namespace{{Name: "a", Labels: clusterparts.Labels{"team": "red"}}, {Name: "b", Labels: clusterparts.Labels{"team": "blue"}}},
+		Namespaces: []clusterparts.Namespace{
+			{Name: "a", Labels: clusterparts.Labels{"team": "red"}},
+			{Name: "b", Labels: clusterparts.Labels{"team": "blue"}},
+		},
 		Pods: []clusterparts.Pod{
-			pod("a", "x", "n1", clusterparts.Labels{"app": "x", "k": ""}, clusterparts.PodPort{Name: "web", Port: 8080}, clusterparts.PodPort{Name: "dns", Port: 53}, clusterparts.PodPort{Name: "dns", Protocol: "UDP", Port: 5353}),
-			pod("a", "y", "n1", clusterparts.Labels{"app": "y", "k": "v"}, clusterparts.PodPort{Name: "web", Port: 9090}),
+			pod("a", "x", "n1", clusterparts.Labels{"app": "x", "k": ""}, clusterparts.PodPort{Name: "web", Port: 8080},
+				clusterparts.PodPort{Name: "dns", Port: 53}, clusterparts.PodPort{
+					Name:     "dns",
+					Protocol: "UDP",
+					Port:     5353,
+				}),
+			pod("a", "y", "n1", clusterparts.Labels{"app": "y", "k": "v"}, clusterparts.PodPort{
+				Name: "web",
+				Port: 9090,
+			}),
 			pod("a", "z", "n2", clusterparts.Labels{"app": "z"}),
 			pod("b", "x", "n2", clusterparts.Labels{"app": "x"}, clusterparts.PodPort{Name: "web", Port: 7070}),
 			pod("b", "y", "n2", clusterparts.Labels{"app": "y"}),
 			host,
 		},
-		Nodes: []clusterparts.Node{{Name: "n1", Addrs: []netip.Addr{netip.MustParseAddr("192.168.0.1")}}, {Name: "n2", Addrs: []netip.Addr{netip.MustParseAddr("192.168.0.2")}}},
+		Nodes: []clusterparts.Node{
+			{Name: "n1", Addrs: []netip.Addr{netip.MustParseAddr("192.168.0.1")}},
+			{Name: "n2", Addrs: []netip.Addr{netip.MustParseAddr("192.168.0.2")}},
+		},
 	}
 }
 
-// ruleTable covers the semantics of NetworkPolicy v1. A case is the spec of one policy in namespace a, which selects pod y
-// by default, and flows as "from>to protocol/port" with + (allowed) or - (denied).
+// ruleTable covers the semantics of NetworkPolicy v1. A case is the spec of one policy in namespace a, which selects
+// pod y by default, and flows as "from>to protocol/port" with + (allowed) or - (denied).
 var ruleTable = []struct{ rule, spec, flows string }{
 	{"types absent: ingress only", `"ingress":[]`, "x>y TCP/80 -, y>x TCP/80 +"},
 	{"types absent, egress empty: egress stays open", `"egress":[]`, "y>x TCP/80 +, x>y TCP/80 -"},
@@ -122,7 +143,11 @@ func TestRuleTable(t *testing.T) {
 			if !strings.HasPrefix(spec, `"podSelector"`) {
 				spec = `"podSelector":{"matchLabels":{"app":"y"}},` + spec
 			}
-			o, err := Decode(strings.NewReader(`{"apiVersion":"networking.k8s.io/v1","kind":"NetworkPolicy","metadata":{"name":"p","namespace":"a"},"spec":{` + spec + `}}`))
+			o, err := Decode(
+				strings.NewReader(
+					`{"apiVersion":"networking.k8s.io/v1","kind":"NetworkPolicy","metadata":{"name":"p","namespace":"a"},"spec":{` + spec + `}}`,
+				),
+			)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -135,7 +160,8 @@ func TestRuleTable(t *testing.T) {
 				port, want, _ := strings.Cut(rest, " ")
 				proto, port, _ := strings.Cut(port, "/")
 				addr := func(name, port string) netip.AddrPort {
-					return netip.AddrPortFrom(netip.MustParseAddr(tableAddrs[name]), netip.MustParseAddrPort("0.0.0.0:"+port).Port())
+					return netip.AddrPortFrom(netip.MustParseAddr(tableAddrs[name]),
+						netip.MustParseAddrPort("0.0.0.0:"+port).Port())
 				}
 				f := Flow{Src: addr(src, "0"), Dst: addr(dst, port), Proto: clusterparts.Protocol(proto)}
 				if d := p.Allowed(f); d.Allow != (want == "+") {
@@ -156,11 +182,21 @@ func TestNamedPortMoves(t *testing.T) {
 		t.Fatal(err)
 	}
 	web := func(port uint16) clusterparts.Pod {
-		return clusterparts.Pod{Namespace: "a", Name: "web", Addrs: []netip.Addr{netip.MustParseAddr("10.0.0.1")}, Ports: []clusterparts.PodPort{{Name: "web", Port: port}}}
+		return clusterparts.Pod{
+			Namespace: "a",
+			Name:      "web",
+			Addrs:     []netip.Addr{netip.MustParseAddr("10.0.0.1")},
+			Ports:     []clusterparts.PodPort{{Name: "web", Port: port}},
+		}
 	}
 	steps := []error{
 		tr.SetNamespace(clusterparts.Namespace{Name: "a"}),
-		tr.SetPolicy(NetworkPolicy{Namespace: "a", Name: "p", PodSelector: mustSelector(t, ""), Ingress: []Rule{{Ports: []Port{{Name: "web"}}}}}),
+		tr.SetPolicy(NetworkPolicy{
+			Namespace:   "a",
+			Name:        "p",
+			PodSelector: mustSelector(t, ""),
+			Ingress:     []Rule{{Ports: []Port{{Name: "web"}}}},
+		}),
 		tr.SetPod(web(80)), tr.Sync(1),
 	}
 	before := tr.Policies()
@@ -168,7 +204,8 @@ func TestNamedPortMoves(t *testing.T) {
 	if err := errors.Join(steps...); err != nil {
 		t.Fatal(err)
 	}
-	f80, f81 := Flow{Src: addrPort("8.8.8.8:1"), Dst: addrPort("10.0.0.1:80")}, Flow{Src: addrPort("8.8.8.8:1"), Dst: addrPort("10.0.0.1:81")}
+	f80 := Flow{Src: addrPort("8.8.8.8:1"), Dst: addrPort("10.0.0.1:80")}
+	f81 := Flow{Src: addrPort("8.8.8.8:1"), Dst: addrPort("10.0.0.1:81")}
 	now := tr.Policies()
 	if !before.Allowed(f80).Allow || before.Allowed(f81).Allow || now.Allowed(f80).Allow || !now.Allowed(f81).Allow {
 		t.Errorf("before: %s%snow: %s%s", before.Explain(f80), before.Explain(f81), now.Explain(f80), now.Explain(f81))

@@ -1,7 +1,8 @@
 package netpolicy
 
-// Go compiles the methods of each generic type that a package can reach, even through private fields and the signatures of
-// private methods. The exported types therefore hold their persistent maps as any, and functions, not methods, give them back.
+// Go compiles the methods of each generic type that a package can reach, even through private fields and the signatures
+// of private methods. The exported types therefore hold their persistent maps as any, and functions, not methods, give
+// them back.
 
 // snapshotOf returns nil for nil. The caller must not modify the snapshot.
 func snapshotOf(p *Policies) *snapshot {

@@ -10,7 +10,8 @@ import (
 )
 
 // The oracle reads the texts of the APIs (k8s.io/api/networking/v1/types.go, and clusternetworkpolicy_types.go of
-// network-policy-api's v1alpha2) as plainly as it can: loops over everything, no shared code with the evaluator but the types.
+// network-policy-api's v1alpha2) as plainly as it can: loops over everything, no shared code with the evaluator but the
+// types.
 
 type oracle struct {
 	w     World
@@ -26,14 +27,17 @@ func (o oracle) pod(a netip.Addr) *clusterparts.Pod {
 		if p.HostNetwork || p.Finished || !slices.Contains(p.Addrs, a) {
 			continue
 		}
-		if best == nil || best.Terminating && !p.Terminating || best.Terminating == p.Terminating && p.Namespace+"/"+p.Name < best.Namespace+"/"+best.Name {
+		if best == nil || best.Terminating && !p.Terminating ||
+			best.Terminating == p.Terminating && p.Namespace+"/"+p.Name < best.Namespace+"/"+best.Name {
 			best = p
 		}
 	}
 	return best
 }
 
-func (o oracle) direction(d Direction, own, other *clusterparts.Pod, otherAddr netip.Addr, proto clusterparts.Protocol, port uint16) (isolated bool, allowed bool) {
+func (o oracle) direction(
+	d Direction, own, other *clusterparts.Pod, otherAddr netip.Addr, proto clusterparts.Protocol, port uint16,
+) (isolated bool, allowed bool) {
 	for _, p := range o.o.Policies {
 		if p.Namespace != own.Namespace || !p.PodSelector.Matches(own.Labels) {
 			continue
@@ -156,7 +160,14 @@ func (o oracle) namespace(s *clusterparts.Selector, name string) bool {
 }
 
 // cluster is the action of the first rule of a tier that matches, or empty.
-func (o oracle) cluster(tier Tier, d Direction, own, other *clusterparts.Pod, otherAddr netip.Addr, proto clusterparts.Protocol, port uint16) Action {
+func (o oracle) cluster(
+	tier Tier,
+	d Direction,
+	own, other *clusterparts.Pod,
+	otherAddr netip.Addr,
+	proto clusterparts.Protocol,
+	port uint16,
+) Action {
 	policies := slices.Clone(o.o.ClusterPolicies)
 	sort.Slice(policies, func(i, j int) bool {
 		p, q := policies[i], policies[j]
@@ -201,7 +212,8 @@ func (o oracle) clusterPeer(q ClusterPeer, pod *clusterparts.Pod, addr netip.Add
 		for n := range o.names {
 			labels := strings.Split(n.domain, ".")
 			for i := range labels {
-				if n.addr == addr && (i == 0 && want == n.domain || i > 0 && want == "*."+strings.Join(labels[i:], ".")) {
+				if n.addr == addr && (i == 0 && want == n.domain ||
+					i > 0 && want == "*."+strings.Join(labels[i:], ".")) {
 					return true
 				}
 			}

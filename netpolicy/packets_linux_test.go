@@ -35,7 +35,13 @@ func testSpoofedSources(t *testing.T, kernel nft.KernelVersion) {
 		return nil
 	}))
 	s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")),
-		NetworkPolicy{Namespace: "n1", Name: "web", PodSelector: mustSelector(t, "app=web"), Types: []Direction{Ingress}, Ingress: []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=ok")}}}}})))
+		NetworkPolicy{
+			Namespace:   "n1",
+			Name:        "web",
+			PodSelector: mustSelector(t, "app=web"),
+			Types:       []Direction{Ingress},
+			Ingress:     []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=ok")}}}},
+		})))
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -101,7 +107,12 @@ func TestNeighbourDiscovery(t *testing.T) {
 	t.Parallel()
 	s := newSite(t) // the neighbour caches are empty
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", OnClose: Remove})
-	closed := NetworkPolicy{Namespace: "n1", Name: "closed", PodSelector: mustSelector(t, ""), Types: []Direction{Ingress, Egress}}
+	closed := NetworkPolicy{
+		Namespace:   "n1",
+		Name:        "closed",
+		PodSelector: mustSelector(t, ""),
+		Types:       []Direction{Ingress, Egress},
+	}
 	p := mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok")), closed)
 	s.must(e.Apply(t.Context(), p))
 	for _, f := range []Flow{tcpFlow(addrs4[1], addrs4[16], 80), tcpFlow(addrs6[1], addrs6[16], 80)} {
@@ -131,9 +142,20 @@ func TestErrorsOfAllowedFlows(t *testing.T) {
 	s.addOutside()
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", OnClose: Remove})
 	s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok")),
-		NetworkPolicy{Namespace: "n1", Name: "closed", PodSelector: mustSelector(t, "app=web"), Types: []Direction{Ingress}})))
-	for _, to := range []netip.Addr{addrs4[17], addrs6[17], netip.MustParseAddr("11.0.0.0"), netip.MustParseAddr("fe00::")} {
-		c, err := s.hosts[addrs4[16]].DialContext(t.Context(), "udp", netip.AddrPortFrom(to, 9).String()) // where nobody listens
+		NetworkPolicy{
+			Namespace:   "n1",
+			Name:        "closed",
+			PodSelector: mustSelector(t, "app=web"),
+			Types:       []Direction{Ingress},
+		})))
+	for _, to := range []netip.Addr{
+		addrs4[17],
+		addrs6[17],
+		netip.MustParseAddr("11.0.0.0"),
+		netip.MustParseAddr("fe00::"),
+	} {
+		// Where nobody listens.
+		c, err := s.hosts[addrs4[16]].DialContext(t.Context(), "udp", netip.AddrPortFrom(to, 9).String())
 		s.must(err)
 		defer c.Close()
 		_, err = c.Write([]byte("x"))
@@ -152,7 +174,14 @@ func TestDryRun(t *testing.T) {
 	s.addPod(3)
 	var e *Enforcer
 	s.must(s.router.Do(func() error {
-		e = openEnforcer(t, Config{Node: "node1", DryRun: true, Cut: true, LogDenied: true, OnClose: Remove, PodPrefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.16/28")}})
+		e = openEnforcer(t, Config{
+			Node:        "node1",
+			DryRun:      true,
+			Cut:         true,
+			LogDenied:   true,
+			OnClose:     Remove,
+			PodPrefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.16/28")},
+		})
 		return nil
 	}))
 	w := siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no"))
@@ -167,9 +196,16 @@ func TestDryRun(t *testing.T) {
 	s.must(err)
 	defer far.Close()
 
-	deny := ClusterPolicy{Name: "no", Tier: Admin, Subject: ClusterPeer{Namespaces: mustSelector(t, ""), Pods: mustSelector(t, "app=no")},
-		Egress: []ClusterRule{{Action: Deny, Peers: []ClusterPeer{{Namespaces: mustSelector(t, "")}}}}}
-	s.must(e.Apply(t.Context(), newPolicies(t, w, Objects{Policies: []NetworkPolicy{onlyFrom(t, "web", "ok")}, ClusterPolicies: []ClusterPolicy{deny}})))
+	deny := ClusterPolicy{
+		Name:    "no",
+		Tier:    Admin,
+		Subject: ClusterPeer{Namespaces: mustSelector(t, ""), Pods: mustSelector(t, "app=no")},
+		Egress:  []ClusterRule{{Action: Deny, Peers: []ClusterPeer{{Namespaces: mustSelector(t, "")}}}},
+	}
+	s.must(e.Apply(t.Context(), newPolicies(t, w, Objects{
+		Policies:        []NetworkPolicy{onlyFrom(t, "web", "ok")},
+		ClusterPolicies: []ClusterPolicy{deny},
+	})))
 	if !deliversByte(near, far, true) || !deliversByte(far, near, true) {
 		t.Error("an open connection was cut")
 	}
@@ -211,9 +247,9 @@ func TestDryRun(t *testing.T) {
 	}
 }
 
-// Random policies are checked with real packets: every flow between five pods, two nodes and an external address, over TCP
-// and UDP, IPv4 and IPv6. They are enforced on the node, where each world replaces the previous one, and inside each pod. An
-// iteration takes three seconds.
+// Random policies are checked with real packets: every flow between five pods, two nodes and an external address, over
+// TCP and UDP, IPv4 and IPv6. They are enforced on the node, where each world replaces the previous one, and inside
+// each pod. An iteration takes three seconds.
 func TestKernelAgainstEvaluator(t *testing.T) {
 	t.Parallel()
 	for _, inside := range []bool{false, true} {

@@ -12,13 +12,13 @@ import (
 type Target struct {
 	// Node is the node whose pods are guarded; other nodes guard their own. Empty: all pods.
 	Node string
-	// Pods lists, as namespace/name, the pods whose own network namespace the plan is for; see Config.Pods. Empty: the plan
-	// is for a node.
+	// Pods lists, as namespace/name, the pods whose own network namespace the plan is for; see Config.Pods. Empty: the
+	// plan is for a node.
 	Pods []string
 	// Table is the name of the nftables table. Empty: clusterparts-policy.
 	Table string
-	// PodPrefixes are this node's networks for pods. Packets from or to an address in them that no pod has are dropped; see
-	// Config.PodPrefixes.
+	// PodPrefixes are this node's networks for pods. Packets from or to an address in them that no pod has are dropped;
+	// see Config.PodPrefixes.
 	PodPrefixes []netip.Prefix
 	// LogDenied sends denied packets to nflog.
 	LogDenied bool
@@ -26,20 +26,20 @@ type Target struct {
 	DryRun bool
 }
 
-// Plan is the nftables table that enforces policies on a Target. Its rules and sets are the same for any number of policies;
-// only set elements are added. It is immutable.
+// Plan is the nftables table that enforces policies on a Target. Its rules and sets are the same for any number of
+// policies; only set elements are added. It is immutable.
 //
-// The lookup is decomposed (Gupta and McKeown, "Packet Classification on Multiple Fields", SIGCOMM 1999). One map per tier
-// gives the pod's class, which stands for the policies that apply to it. Another gives the peer's identity, which stands for
-// the selectors that match it. A third maps (class, identity) to a port set, and a last lookup tests (port set, protocol,
-// port).
+// The lookup is decomposed (Gupta and McKeown, "Packet Classification on Multiple Fields", SIGCOMM 1999). One map per
+// tier gives the pod's class, which stands for the policies that apply to it. Another gives the peer's identity, which
+// stands for the selectors that match it. A third maps (class, identity) to a port set, and a last lookup tests (port
+// set, protocol, port).
 type Plan struct{ table nft.Plan }
 
 // String prints the plan. Equal policies give equal text.
 func (p *Plan) String() string { return p.table.String() }
 
-// Diff lists the changes from p to next, one per line, with '-' for a removal and '+' for an addition. It is empty for equal
-// plans.
+// Diff lists the changes from p to next, one per line, with '-' for a removal and '+' for an addition. It is empty for
+// equal plans.
 func (p *Plan) Diff(next *Plan) string { return nft.Diff(&p.table, &next.table).String() }
 
 // Elements returns the total number of set elements.
@@ -64,7 +64,8 @@ func (s snapshot) compilePlan(t rules.Target, check rules.SourceCheck) *nft.Plan
 	return sortPlan(plan)
 }
 
-// compileUnsorted is compilePlan with the elements in any order. It also returns the index from which later changes are computed.
+// compileUnsorted is compilePlan with the elements in any order. It also returns the index from which later changes are
+// computed.
 func (s snapshot) compileUnsorted(t rules.Target, check rules.SourceCheck) (*nft.Plan, *elementIndex) {
 	plan := &nft.Plan{Table: cmp.Or(t.Table, nft.PolicyTable), Chains: rules.Chains(t, check), Sets: rules.Sets()}
 	tables := newElementIndex(t)

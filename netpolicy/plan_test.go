@@ -11,8 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
-// The evaluator agrees with the oracle on a million flows, and the simulated plan agrees with the evaluator. An iteration
-// takes about 1 ms.
+// The evaluator agrees with the oracle on a million flows, and the simulated plan agrees with the evaluator. An
+// iteration takes about 1 ms.
 func TestAgainstOracle(t *testing.T) {
 	decisions, flows, denied := 0, 0, 0
 	decided := map[string]int{} // by tier and reason
@@ -36,7 +36,8 @@ func TestAgainstOracle(t *testing.T) {
 			d := p.Allowed(f)
 			egress, ingress := twin.allowed(f)
 			if d.Egress.Allows() != egress || d.Ingress.Allows() != ingress || d.Allow != (egress && ingress) {
-				t.Fatalf("seed %d: %s\noracle: egress %v ingress %v\n%s", seed, p.Explain(f), egress, ingress, describeInput(w, o))
+				t.Fatalf("seed %d: %s\noracle: egress %v ingress %v\n%s",
+					seed, p.Explain(f), egress, ingress, describeInput(w, o))
 			}
 			decisions++
 			if i >= 200 {
@@ -62,20 +63,25 @@ func TestAgainstOracle(t *testing.T) {
 			if pass, by := kernel.hook(rules.ChainForward); pass != d.Allow {
 				t.Fatalf("seed %d: %s\nplan: %v by %s\n%s\n%s", seed, p.Explain(f), pass, by, describeInput(w, o), plan)
 			} else if want := limitsOn(d); pass && kernel.rates != want {
-				t.Fatalf("seed %d: %s\nplan: limits %x, want %x\n%s\n%s", seed, p.Explain(f), kernel.rates, want, describeInput(w, o), plan)
+				t.Fatalf("seed %d: %s\nplan: limits %x, want %x\n%s\n%s",
+					seed, p.Explain(f), kernel.rates, want, describeInput(w, o), plan)
 			} else if want != "" {
 				decided["limit"]++
 			}
 			// Traffic from a pod to its own node passes only the input hook.
 			if pass, by := kernel.hook(rules.ChainInput); d.Ingress.Why == NotAPod && pass != d.Egress.Allows() {
-				t.Fatalf("seed %d: %s\nplan: input %v by %s\n%s\n%s", seed, p.Explain(f), pass, by, describeInput(w, o), plan)
+				t.Fatalf("seed %d: %s\nplan: input %v by %s\n%s\n%s",
+					seed, p.Explain(f), pass, by, describeInput(w, o), plan)
 			}
 		}
 	}
 	if denied < coverageFloor(flows/10) || denied > flows*9/10 {
 		t.Errorf("%d of %d flows denied: the generator covers too little", denied, flows)
 	}
-	for _, what := range []string{"limit", " rule", " isolated", "Admin rule", "Admin denied by rule", "Admin passed", "Baseline rule", "Baseline denied by rule", "Baseline passed"} {
+	for _, what := range []string{
+		"limit", " rule", " isolated", "Admin rule", "Admin denied by rule", "Admin passed", "Baseline rule",
+		"Baseline denied by rule", "Baseline passed",
+	} {
 		if decided[what] < coverageFloor(flows/1000) {
 			t.Errorf("%q decided %d of %d flows: the generator covers too little", what, decided[what], flows)
 		}
@@ -161,11 +167,21 @@ func (o oracle) actionOfRule(t *testing.T, f Flow, r RuleRef) Action {
 
 // The kernel's fast path only takes flows that the destination's NetworkPolicies alone decide.
 func TestFastPath(t *testing.T) {
-	w := World{Namespaces: []clusterparts.Namespace{{Name: "a"}}, Pods: []clusterparts.Pod{testPod("x", "x", "10.0.0.1"), testPod("y", "y", "10.0.0.2")}}
-	in := NetworkPolicy{Namespace: "a", Name: "in", PodSelector: mustSelector(t, "app=y"), Types: []Direction{Ingress}, Ingress: []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=x")}}, Ports: []Port{{Port: 80}}}}}
+	w := World{
+		Namespaces: []clusterparts.Namespace{{Name: "a"}},
+		Pods:       []clusterparts.Pod{testPod("x", "x", "10.0.0.1"), testPod("y", "y", "10.0.0.2")},
+	}
+	in := NetworkPolicy{
+		Namespace:   "a",
+		Name:        "in",
+		PodSelector: mustSelector(t, "app=y"),
+		Types:       []Direction{Ingress},
+		Ingress:     []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=x")}}, Ports: []Port{{Port: 80}}}},
+	}
 	out := NetworkPolicy{Namespace: "a", Name: "out", PodSelector: mustSelector(t, "app=x"), Types: []Direction{Egress}}
 	deny := func(subject, direction, peers string) []ClusterPolicy {
-		return clusterPolicies(t, namedClusterPolicy("no", tierAdmin+`,"subject":`+podsOf(subject)+`,"`+direction+`":[{"action":"Deny","`+peers+`":[{"namespaces":{}}]}]`))
+		return clusterPolicies(t, namedClusterPolicy("no", tierAdmin+`,"subject":`+podsOf(subject)+`,"`+direction+
+			`":[{"action":"Deny","`+peers+`":[{"namespaces":{}}]}]`))
 	}
 	for _, c := range []struct {
 		name string
@@ -185,8 +201,8 @@ func TestFastPath(t *testing.T) {
 	}
 }
 
-// In the simulated in-pod plan, for one pod or two that share a network namespace, each hook agrees with the evaluator for
-// its direction. An iteration takes 5 ms.
+// In the simulated in-pod plan, for one pod or two that share a network namespace, each hook agrees with the evaluator
+// for its direction. An iteration takes 5 ms.
 func TestInsideAgainstEvaluator(t *testing.T) {
 	out, in, denied := 0, 0, 0
 	for seed := range scale.Seeds(t, 200) {
@@ -221,7 +237,8 @@ func TestInsideAgainstEvaluator(t *testing.T) {
 			check := func(hook string, want bool) {
 				t.Helper()
 				if pass, by := kernel.hook(hook); pass != want {
-					t.Fatalf("seed %d, inside %v: %s\nplan: %s %v by %s\n%s\n%s", seed, keys, p.Explain(f), hook, pass, by, describeInput(w, o), plan)
+					t.Fatalf("seed %d, inside %v: %s\nplan: %s %v by %s\n%s\n%s",
+						seed, keys, p.Explain(f), hook, pass, by, describeInput(w, o), plan)
 				}
 				if !want && (from || to) {
 					denied++
@@ -248,8 +265,8 @@ func TestInsideAgainstEvaluator(t *testing.T) {
 	t.Logf("%d flows out, %d in, %d denied", out, in, denied)
 }
 
-// All policies are replaced while a packet is evaluated, after each lookup in turn. A verdict that the old and new policies
-// share must hold. An iteration takes 50 ms.
+// All policies are replaced while a packet is evaluated, after each lookup in turn. A verdict that the old and new
+// policies share must hold. An iteration takes 50 ms.
 func TestSwapUnderPacket(t *testing.T) {
 	agreed, denied := 0, 0
 	for seed := range scale.Seeds(t, 40) {
@@ -296,7 +313,8 @@ func TestSwapUnderPacket(t *testing.T) {
 				for n := 0; n == 0 || kernel.left < 0; n++ { // until the change comes after the last lookup
 					kernel.left = n
 					if got, by := judge(kernel); got != want {
-						t.Fatalf("seed %d, %v, %s: %v before and after, but %v by %s with a change after %d lookups", seed, f, hook, want, got, by, n)
+						t.Fatalf("seed %d, %v, %s: %v before and after, but %v by %s with a change after %d lookups",
+							seed, f, hook, want, got, by, n)
 					}
 				}
 			}

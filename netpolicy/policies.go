@@ -9,27 +9,27 @@ import (
 )
 
 // World holds the objects that policies select. If a pod's namespace is missing from Namespaces, no namespaceSelector
-// matches the pod, not even an empty one. If several pods claim an address, one that is not terminating wins, and then the
-// first by key.
+// matches the pod, not even an empty one. If several pods claim an address, one that is not terminating wins, and then
+// the first by key.
 //
-// Names only have to be non-empty and free of slashes. This is laxer than Validate in the root package, because a rejected
-// pod would run without any policy.
+// Names only have to be non-empty and free of slashes. This is laxer than Validate in the root package, because a
+// rejected pod would run without any policy.
 type World struct {
 	Namespaces []clusterparts.Namespace
 	Pods       []clusterparts.Pod
 	Nodes      []clusterparts.Node
 }
 
-// Policies is a compiled snapshot of a World and its policies, which decides flows. It is immutable and safe for concurrent
-// use.
+// Policies is a compiled snapshot of a World and its policies, which decides flows. It is immutable and safe for
+// concurrent use.
 type Policies struct {
 	state  any // see snapshotOf
 	rev    uint64
 	synced bool
 }
 
-// New compiles policies for a fixed world; use a Tracker for one that changes. If any object is invalid, New fails with a
-// joined *clusterparts.FieldError for every invalid field of every object.
+// New compiles policies for a fixed world; use a Tracker for one that changes. If any object is invalid, New fails with
+// a joined *clusterparts.FieldError for every invalid field of every object.
 func New(w World, o Objects) (*Policies, error) {
 	b := newSnapshotBuilder(snapshot{})
 	var errs []error
@@ -94,20 +94,21 @@ func (p *Policies) Revision() uint64 { return p.rev }
 // Len returns the number of policies of both kinds.
 func (p *Policies) Len() int { return snapshotOf(p).policyCount }
 
-// Allowed decides a flow. It does not allocate, and at most visits each rule of the policies that select the two pods. A
-// flow without a valid address at both ends is denied.
+// Allowed decides a flow. It does not allocate, and at most visits each rule of the policies that select the two pods.
+// A flow without a valid address at both ends is denied.
 func (p *Policies) Allowed(f Flow) Decision {
 	if !f.Src.Addr().IsValid() || !f.Dst.Addr().IsValid() {
 		return Decision{Egress: Step{Why: NoAddress}, Ingress: Step{Why: NoAddress}}
 	}
-	egress, ingress := snapshotOf(p).evaluateFlow(canonicalAddr(f.Src.Addr()), canonicalAddr(f.Dst.Addr()), f.canonicalProto(), f.Dst.Port(), f.Service)
+	egress, ingress := snapshotOf(p).evaluateFlow(canonicalAddr(f.Src.Addr()), canonicalAddr(f.Dst.Addr()),
+		f.canonicalProto(), f.Dst.Port(), f.Service)
 	d := Decision{Egress: egress, Ingress: ingress}
 	d.Allow = d.Egress.Allows() && d.Ingress.Allows()
 	return d
 }
 
-// Admit returns nil if the flow from client to target is allowed, and otherwise a *DeniedError. It is meant to be called by
-// a userspace proxy before each connection. An invalid address is denied. Admit never blocks and ignores ctx.
+// Admit returns nil if the flow from client to target is allowed, and otherwise a *DeniedError. It is meant to be
+// called by a userspace proxy before each connection. An invalid address is denied. Admit never blocks and ignores ctx.
 func (p *Policies) Admit(_ context.Context, client, target netip.AddrPort, proto clusterparts.Protocol) error {
 	f := Flow{Src: client, Dst: target, Proto: proto, Service: true}
 	if d := p.Allowed(f); !d.Allow {

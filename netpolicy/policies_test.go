@@ -43,14 +43,17 @@ func TestNoAddress(t *testing.T) {
 	for _, p := range []*Policies{mustNew(t, World{}), mustNew(t, tableWorld())} {
 		for _, f := range []Flow{{}, {Src: good}, {Dst: good}, {Src: good, Dst: none, Proto: "nonsense"}} {
 			d := p.Allowed(f)
-			if d.Allow || d.Egress.Allows() || d.Ingress.Allows() || d.Egress.Why != NoAddress || d.Ingress.Why != NoAddress {
+			if d.Allow || d.Egress.Allows() || d.Ingress.Allows() || d.Egress.Why != NoAddress ||
+				d.Ingress.Why != NoAddress {
 				t.Errorf("%s: %+v", f, d)
 			}
 			var denied *DeniedError
-			if err := p.Admit(t.Context(), f.Src, f.Dst, f.Proto); !errors.As(err, &denied) || !strings.Contains(err.Error(), "no address") {
+			err := p.Admit(t.Context(), f.Src, f.Dst, f.Proto)
+			if !errors.As(err, &denied) || !strings.Contains(err.Error(), "no address") {
 				t.Errorf("%s: Admit: %v", f, err)
 			}
-			if s := p.Explain(f); !strings.Contains(s, "denied: the flow needs an address") || strings.Contains(s, "allowed") {
+			if s := p.Explain(f); !strings.Contains(s, "denied: the flow needs an address") ||
+				strings.Contains(s, "allowed") {
 				t.Error(s)
 			}
 		}
@@ -62,24 +65,37 @@ func TestNoAddress(t *testing.T) {
 
 // TCP, UDP and SCTP are case-insensitive in flows and pods; other names match none of them.
 func TestSpellingOfProtocols(t *testing.T) {
-	w := World{Namespaces: []clusterparts.Namespace{{Name: "a"}}, Pods: []clusterparts.Pod{{Namespace: "a", Name: "x", Addrs: []netip.Addr{netip.MustParseAddr("10.0.0.1")},
-		Ports: []clusterparts.PodPort{{Name: "dns", Protocol: "udp", Port: 53}}}}}
-	p := mustNew(t, w, NetworkPolicy{Namespace: "a", Name: "p", PodSelector: mustSelector(t, ""), Ingress: []Rule{{Ports: []Port{
-		{Port: 80}, {Protocol: clusterparts.UDP, Name: "dns"}, {Protocol: clusterparts.SCTP, Port: 9}}}}})
+	w := World{
+		Namespaces: []clusterparts.Namespace{{Name: "a"}},
+		Pods: []clusterparts.Pod{{Namespace: "a", Name: "x", Addrs: []netip.Addr{netip.MustParseAddr("10.0.0.1")},
+			Ports: []clusterparts.PodPort{{Name: "dns", Protocol: "udp", Port: 53}}}},
+	}
+	p := mustNew(t, w, NetworkPolicy{
+		Namespace:   "a",
+		Name:        "p",
+		PodSelector: mustSelector(t, ""),
+		Ingress: []Rule{{Ports: []Port{
+			{Port: 80}, {Protocol: clusterparts.UDP, Name: "dns"}, {Protocol: clusterparts.SCTP, Port: 9}}}},
+	})
 	for _, c := range []struct {
 		proto clusterparts.Protocol
 		port  string
 		want  bool
 	}{
-		{"", "80", true}, {"TCP", "80", true}, {"tcp", "80", true}, {"Tcp", "80", true}, {"udp", "53", true}, {"UDP", "53", true}, {"sctp", "9", true},
-		{"tcp", "53", false}, {"udp", "80", false}, {"tcp4", "80", false}, {"6", "80", false}, {"nonsense", "80", false}, {"ICMP", "0", false},
+		{"", "80", true}, {"TCP", "80", true}, {"tcp", "80", true}, {"Tcp", "80", true}, {"udp", "53", true},
+		{"UDP", "53", true}, {"sctp", "9", true},
+		{"tcp", "53", false}, {"udp", "80", false}, {"tcp4", "80", false}, {"6", "80", false},
+		{"nonsense", "80", false}, {"ICMP", "0", false},
 	} {
 		f := Flow{Src: addrPort("8.8.8.8:1"), Dst: addrPort("10.0.0.1:" + c.port), Proto: c.proto}
 		if d := p.Allowed(f); d.Allow != c.want {
 			t.Error(p.Explain(f))
 		}
 	}
-	if n := testing.AllocsPerRun(100, func() { p.Allowed(Flow{Src: addrPort("8.8.8.8:1"), Dst: addrPort("10.0.0.1:9"), Proto: "sctp"}) }); n != 0 {
+	n := testing.AllocsPerRun(100, func() {
+		p.Allowed(Flow{Src: addrPort("8.8.8.8:1"), Dst: addrPort("10.0.0.1:9"), Proto: "sctp"})
+	})
+	if n != 0 {
 		t.Errorf("%v allocations", n)
 	}
 }
@@ -93,13 +109,16 @@ func TestAllowedDoesNotAllocate(t *testing.T) {
 			{Namespace: "b", Name: "x", Labels: clusterparts.Labels{"app": "x"}, Addrs: []netip.Addr{netip.MustParseAddr("10.0.1.1")}},
 		},
 	}
-	p, err := New(w, Objects{Policies: []NetworkPolicy{{Namespace: "a", Name: "only-x", PodSelector: mustSelector(t, "app=y"),
-		Ingress: []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=x")}}, Ports: []Port{{Port: 80}}}}}}})
+	p, err := New(w, Objects{
+		Policies: []NetworkPolicy{{Namespace: "a", Name: "only-x", PodSelector: mustSelector(t, "app=y"),
+			Ingress: []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=x")}}, Ports: []Port{{Port: 80}}}}}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	f := Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:80")}
-	if !p.Allowed(f).Allow || p.Allowed(Flow{Src: addrPort("10.0.1.1:1"), Dst: addrPort("10.0.0.2:80")}).Allow || p.Allowed(Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:81")}).Allow {
+	if !p.Allowed(f).Allow || p.Allowed(Flow{Src: addrPort("10.0.1.1:1"), Dst: addrPort("10.0.0.2:80")}).Allow ||
+		p.Allowed(Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:81")}).Allow {
 		t.Fatal(p.Explain(f))
 	}
 	t.Log(p.Explain(f))

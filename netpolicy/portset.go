@@ -62,8 +62,8 @@ const (
 	allPorts portSetID = 1
 )
 
-// portSetCache interns port sets and memoizes operations on them. It leaves out port 0, to which nothing connects, so that 1
-// to 65535 equals a whole protocol.
+// portSetCache interns port sets and memoizes operations on them. It leaves out port 0, to which nothing connects, so
+// that 1 to 65535 equals a whole protocol.
 type portSetCache struct {
 	list    [][]portInterval
 	ids     map[string]portSetID
@@ -133,7 +133,9 @@ func (t *portSetCache) Union(a, b portSetID) portSetID {
 	case a == noPorts || b == allPorts:
 		return b
 	}
-	return t.memoizeOperation(1, a, b, func(a, b []portInterval) []portInterval { return mergeIntervals(append(a[:len(a):len(a)], b...)) })
+	return t.memoizeOperation(1, a, b, func(a, b []portInterval) []portInterval {
+		return mergeIntervals(append(a[:len(a):len(a)], b...))
+	})
 }
 
 // Intervals returns the merged intervals of a set.

@@ -79,8 +79,16 @@ type egressGroup struct {
 
 // newReachability indexes the ends by their view i.
 func newReachability(ports *portSetCache, ends []flowEnd, i, family int) *reachability {
-	r := &reachability{portSets: ports, present: newBitset(len(ends)), idents: make([]*identity, len(ends)), groups: map[contentID][]int32{},
-		byPortName: map[string][]namedPortEnds{}, in: make([]reachList, len(ends)), verdicts: make([]portVerdict, len(ends)), block: -1}
+	r := &reachability{
+		portSets:   ports,
+		present:    newBitset(len(ends)),
+		idents:     make([]*identity, len(ends)),
+		groups:     map[contentID][]int32{},
+		byPortName: map[string][]namedPortEnds{},
+		in:         make([]reachList, len(ends)),
+		verdicts:   make([]portVerdict, len(ends)),
+		block:      -1,
+	}
 	for n := range ends {
 		x := ends[n].views[i].idents[family]
 		if x == nil {
@@ -113,7 +121,11 @@ func (r *reachability) evaluateAllEnds(s *snapshot, ends []flowEnd, i int) *reac
 		if !ok {
 			k = len(r.out)
 			out[classes[dirEgress]] = k
-			r.out = append(r.out, egressGroup{newBitset(len(ends)), 0, r.evaluatePolicies(dirEgress, s.policiesOfClasses(classes[dirEgress]))})
+			r.out = append(r.out, egressGroup{
+				newBitset(len(ends)),
+				0,
+				r.evaluatePolicies(dirEgress, s.policiesOfClasses(classes[dirEgress])),
+			})
 		}
 		r.out[k].ends.Set(n)
 	}
@@ -191,7 +203,9 @@ func (r *reachability) evaluatePolicies(d directionIndex, x tierPolicies) (list 
 }
 
 // applyRule updates the verdicts of all ends that x matches.
-func (r *reachability) applyRule(d directionIndex, x *compiledRule, own []namedPort, rest *portVerdict, all func(func(*portVerdict))) {
+func (r *reachability) applyRule(
+	d directionIndex, x *compiledRule, own []namedPort, rest *portVerdict, all func(func(*portVerdict)),
+) {
 	if d == dirEgress {
 		own = nil // named ports are those of the other end
 	}
@@ -212,7 +226,9 @@ func (r *reachability) applyRule(d directionIndex, x *compiledRule, own []namedP
 			}
 			have := h.ends
 			if !x.anyPeer {
-				have = slices.DeleteFunc(slices.Clone(have), func(n int32) bool { return !x.selectsIdentity(r.idents[n]) })
+				have = slices.DeleteFunc(slices.Clone(have), func(n int32) bool {
+					return !x.selectsIdentity(r.idents[n])
+				})
 			}
 			r.applyToEnds(have, rest, x.action, r.portSets.Intern(x.portIntervals([]namedPort{h.port})))
 		}
@@ -252,8 +268,8 @@ func applyAction(t *portSetCache, v *portVerdict, a Action, on portSetID) {
 	}
 }
 
-// sourcesOf returns the sources and ports that both their egress and the ingress of to allow. It is fastest for consecutive
-// ends.
+// sourcesOf returns the sources and ports that both their egress and the ingress of to allow. It is fastest for
+// consecutive ends.
 func (r *reachability) sourcesOf(to int) (list reachList) {
 	if r == nil || !r.present.Has(to) {
 		return nil
@@ -301,6 +317,8 @@ func (r *reachability) loadBlock(block int) {
 
 func (list reachList) sameReach(other reachList) bool {
 	return len(list) == len(other) && !slices.ContainsFunc(list, func(p reachEntry) bool {
-		return !slices.ContainsFunc(other, func(q reachEntry) bool { return p.ports == q.ports && slices.Equal(p.ends, q.ends) })
+		return !slices.ContainsFunc(other, func(q reachEntry) bool {
+			return p.ports == q.ports && slices.Equal(p.ends, q.ends)
+		})
 	})
 }

@@ -23,13 +23,18 @@ func sctpInit(src, dst uint16) []byte {
 	return b
 }
 
-// SCTP is matched by port, like TCP. The test uses raw packets, because kernels forward SCTP even if they lack SCTP sockets.
+// SCTP is matched by port, like TCP. The test uses raw packets, because kernels forward SCTP even if they lack SCTP
+// sockets.
 func TestSCTP(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", OnClose: Remove})
 	p := onlyFrom(t, "web", "ok")
-	p.Ingress[0].Ports = []Port{{Protocol: clusterparts.SCTP, Port: 7}, {Protocol: clusterparts.SCTP, Port: 100, EndPort: 200}, {Port: 8}}
+	p.Ingress[0].Ports = []Port{
+		{Protocol: clusterparts.SCTP, Port: 7},
+		{Protocol: clusterparts.SCTP, Port: 100, EndPort: 200},
+		{Port: 8},
+	}
 	s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")), p)))
 	for network, addrs := range map[string][]netip.Addr{"ip4:132": addrs4, "ip6:132": addrs6} {
 		in, err := s.hosts[addrs[16]].ListenPacket(t.Context(), network, addrs[16].String())
@@ -39,7 +44,10 @@ func TestSCTP(t *testing.T) {
 			from int
 			port uint16
 			pass bool
-		}{{2, 7, false}, {1, 8, false}, {1, 7, true}, {1, 99, false}, {2, 150, false}, {1, 150, true}, {1, 201, false}, {1, 200, true}} {
+		}{
+			{2, 7, false}, {1, 8, false}, {1, 7, true}, {1, 99, false}, {2, 150, false}, {1, 150, true},
+			{1, 201, false}, {1, 200, true},
+		} {
 			out, err := s.hosts[addrs[16+c.from]].ListenPacket(t.Context(), network, addrs[16+c.from].String())
 			s.must(err)
 			_, err = out.WriteTo(sctpInit(5000, c.port), &net.IPAddr{IP: addrs[16].AsSlice()})

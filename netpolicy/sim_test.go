@@ -33,7 +33,12 @@ type sim struct {
 }
 
 func newSim(p *nft.Plan) *sim {
-	s := &sim{plan: p, sets: map[string]map[string]string{}, state: nft.StateNew, local: func(netip.Addr) bool { return false }}
+	s := &sim{
+		plan:  p,
+		sets:  map[string]map[string]string{},
+		state: nft.StateNew,
+		local: func(netip.Addr) bool { return false },
+	}
 	for i := range p.Sets {
 		if set := &p.Sets[i]; !set.Interval {
 			m := map[string]string{}
@@ -210,7 +215,14 @@ func (s *sim) step(e nft.Expr) (next bool, verdict string) {
 		s.load(e.DestRegister, b)
 	case *nft.Cmp:
 		c := bytes.Compare(s.at(e.Register, len(e.Data)), e.Data)
-		return map[nft.CmpOp]bool{nft.Eq: c == 0, nft.Ne: c != 0, nft.Lt: c < 0, nft.Le: c <= 0, nft.Gt: c > 0, nft.Ge: c >= 0}[e.Op], ""
+		return map[nft.CmpOp]bool{
+			nft.Eq: c == 0,
+			nft.Ne: c != 0,
+			nft.Lt: c < 0,
+			nft.Le: c <= 0,
+			nft.Gt: c > 0,
+			nft.Ge: c >= 0,
+		}[e.Op], ""
 	case *nft.Immediate:
 		s.load(e.Register, e.Data)
 	case *nft.Lookup:

@@ -38,8 +38,8 @@ func timeoutFor(expected bool) time.Duration {
 
 // site is a node, node1, that forwards for three pods and any hosts that a test adds.
 //
-// Each test has its own site, so tests run in parallel, and TestMain checks for leaks at the end. Tests that start a process
-// stay serial: until its exec, a child shares the sockets by which other tests own their tables.
+// Each test has its own site, so tests run in parallel, and TestMain checks for leaks at the end. Tests that start a
+// process stay serial: until its exec, a child shares the sockets by which other tests own their tables.
 type site struct {
 	t      testing.TB
 	net    *nstest.Net
@@ -184,7 +184,12 @@ func (s *site) allFlows() []Flow {
 			}
 			for _, port := range kernelPorts {
 				for _, proto := range []clusterparts.Protocol{clusterparts.TCP, clusterparts.UDP} {
-					list = append(list, Flow{Src: netip.AddrPortFrom(src, 0), Dst: netip.AddrPortFrom(dst, port), Proto: proto, Service: true})
+					list = append(list, Flow{
+						Src:     netip.AddrPortFrom(src, 0),
+						Dst:     netip.AddrPortFrom(dst, port),
+						Proto:   proto,
+						Service: true,
+					})
 				}
 			}
 		}
@@ -195,8 +200,8 @@ func (s *site) allFlows() []Flow {
 // enforcerGroup is the Enforcers that together guard a site's pods.
 type enforcerGroup []*Enforcer
 
-// openEnforcers opens one Enforcer on the node, which forwards for the pods, or inside: one in each pod's own network namespace. A pod's key
-// depends on the policies' world, so it is given.
+// openEnforcers opens one Enforcer on the node, which forwards for the pods, or inside: one in each pod's own network
+// namespace. A pod's key depends on the policies' world, so it is given.
 func (s *site) openEnforcers(inside bool, cfg Config, pods ...clusterparts.Pod) (all enforcerGroup) {
 	s.t.Helper()
 	cfg.Node = "node1"
@@ -220,8 +225,8 @@ func (g enforcerGroup) apply(ctx context.Context, p *Policies) error {
 	return nil
 }
 
-// flushConntrack empties a host's connection table: a flow from the same port as one that was allowed before would be let
-// through as established.
+// flushConntrack empties a host's connection table: a flow from the same port as one that was allowed before would be
+// let through as established.
 func (s *site) flushConntrack(h *nstest.Host) {
 	s.t.Helper()
 	c, err := conntrack.Open(conntrack.Config{NetNS: h.Path()})
@@ -295,19 +300,31 @@ func openEnforcer(t testing.TB, cfg Config) *Enforcer {
 
 // sitePod is pod i of a site, in namespace n1, with label app.
 func sitePod(i int, app string) clusterparts.Pod {
-	return clusterparts.Pod{Namespace: "n1", Name: fmt.Sprintf("p%d", i), Labels: clusterparts.Labels{"app": app}, Node: "node1",
-		Addrs: []netip.Addr{addrs4[16+i], addrs6[16+i]}}
+	return clusterparts.Pod{
+		Namespace: "n1",
+		Name:      fmt.Sprintf("p%d", i),
+		Labels:    clusterparts.Labels{"app": app},
+		Node:      "node1",
+		Addrs:     []netip.Addr{addrs4[16+i], addrs6[16+i]},
+	}
 }
 
 func siteWorld(pods ...clusterparts.Pod) World {
 	return World{Namespaces: []clusterparts.Namespace{{Name: "n1"}}, Pods: pods,
-		Nodes: []clusterparts.Node{{Name: "node1", Addrs: []netip.Addr{addrs4[1], addrs6[1], gateway4.Addr(), gateway6.Addr()}}}}
+		Nodes: []clusterparts.Node{
+			{Name: "node1", Addrs: []netip.Addr{addrs4[1], addrs6[1], gateway4.Addr(), gateway6.Addr()}},
+		}}
 }
 
 // onlyFrom isolates pods of app for ingress, except on port 80 from pods of from.
 func onlyFrom(t testing.TB, app, from string) NetworkPolicy {
-	return NetworkPolicy{Namespace: "n1", Name: app + "-from-" + from, PodSelector: mustSelector(t, "app="+app), Types: []Direction{Ingress},
-		Ingress: []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app="+from)}}, Ports: []Port{{Port: 80}}}}}
+	return NetworkPolicy{
+		Namespace:   "n1",
+		Name:        app + "-from-" + from,
+		PodSelector: mustSelector(t, "app="+app),
+		Types:       []Direction{Ingress},
+		Ingress:     []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app="+from)}}, Ports: []Port{{Port: 80}}}},
+	}
 }
 
 func tcpFlow(src, dst netip.Addr, port uint16) Flow {
@@ -316,7 +333,10 @@ func tcpFlow(src, dst netip.Addr, port uint16) Flow {
 
 func (s *site) expectConnect(want bool, src, dst int, port uint16) {
 	s.t.Helper()
-	for _, f := range []Flow{tcpFlow(addrs4[16+src], addrs4[16+dst], port), tcpFlow(addrs6[16+src], addrs6[16+dst], port)} {
+	for _, f := range []Flow{
+		tcpFlow(addrs4[16+src], addrs4[16+dst], port),
+		tcpFlow(addrs6[16+src], addrs6[16+dst], port),
+	} {
 		if got := s.canConnect(f, want); got != want {
 			s.t.Errorf("%v: %v, want %v", f, got, want)
 		}

@@ -24,7 +24,8 @@ type snapshot struct {
 	idents          persistentMap[contentID, refCounted[*identity]]
 	classes         persistentMap[contentID, refCounted[*policyClass]]
 	addrs           persistentMap[ipKey, *addressInfo]
-	egressPortNames persistentMap[stringKey, int] // use counts of the named ports in egress rules, keyed like "TCP http"
+	// Use counts of the named ports in egress rules, keyed like "TCP http"
+	egressPortNames persistentMap[stringKey, int]
 	blocks          *blockMap
 	policyCount     int
 }
@@ -37,12 +38,13 @@ type refCounted[T any] struct {
 
 // namespaceInfo is a namespace with its pods and policies.
 type namespaceInfo struct {
-	name              string
-	known             bool // false if only pods or policies refer to it; no namespaceSelector matches it then
-	labels            clusterparts.Labels
-	pods              persistentMap[stringKey, *podInfo] // as they were put; snapshot.pods has the derived fields
-	policies          persistentMap[stringKey, *compiledPolicy]
-	unindexedGroups   persistentMap[contentID, *peerGroup]      // groups that can contain its pods and are not in snapshot.groupIndex
+	name     string
+	known    bool // false if only pods or policies refer to it; no namespaceSelector matches it then
+	labels   clusterparts.Labels
+	pods     persistentMap[stringKey, *podInfo] // as they were put; snapshot.pods has the derived fields
+	policies persistentMap[stringKey, *compiledPolicy]
+	// groups that can contain its pods and are not in snapshot.groupIndex.
+	unindexedGroups   persistentMap[contentID, *peerGroup]
 	unindexedPolicies persistentMap[stringKey, *compiledPolicy] // policies that are not in snapshot.policyIndex
 }
 
@@ -175,7 +177,13 @@ func (s *snapshot) hasDomainAddr(domain string, a netip.Addr) bool {
 
 // countObjects fills in all of TrackerStats except Refused.
 func (s *snapshot) countObjects() TrackerStats {
-	c := TrackerStats{Nodes: s.nodes.Len(), Policies: s.policyCount, Groups: s.groups.Len(), Identities: s.idents.Len(), Classes: s.classes.Len()}
+	c := TrackerStats{
+		Nodes:      s.nodes.Len(),
+		Policies:   s.policyCount,
+		Groups:     s.groups.Len(),
+		Identities: s.idents.Len(),
+		Classes:    s.classes.Len(),
+	}
 	for _, sp := range s.namespaces.All() {
 		c.Pods += sp.pods.Len()
 		if sp.known {

@@ -14,8 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// New flows arrive continuously while policy sets are swapped that reach the same verdicts by different rules. The first
-// packet of an allowed flow always passes, and that of a denied flow never does.
+// New flows arrive continuously while policy sets are swapped that reach the same verdicts by different rules. The
+// first packet of an allowed flow always passes, and that of a denied flow never does.
 func TestSwapUnderFlood(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -77,18 +77,24 @@ func TestSwapUnderFlood(t *testing.T) {
 	wg.Wait()
 	t.Logf("%d of %d passed, %d of %d denied", passed[0].Load(), tried[0].Load(), passed[1].Load(), tried[1].Load())
 	if lost := tried[0].Load() - passed[0].Load(); lost != 0 || passed[0].Load() == 0 || passed[1].Load() != 0 {
-		t.Errorf("%d of %d lost that all policies allow, %d of %d passed that all deny", lost, tried[0].Load(), passed[1].Load(), tried[1].Load())
+		t.Errorf("%d of %d lost that all policies allow, %d of %d passed that all deny",
+			lost, tried[0].Load(), passed[1].Load(), tried[1].Load())
 	}
 }
 
-// The kernel changes interval sets a moment before or after the other sets of a transaction. Hitting that moment takes more packets than
-// TestSwapUnderFlood sends, so these get no answer: their flow stays new, and each of them is evaluated.
+// The kernel changes interval sets a moment before or after the other sets of a transaction. Hitting that moment takes
+// more packets than TestSwapUnderFlood sends, so these get no answer: their flow stays new, and each of them is
+// evaluated.
 func TestSwapOfIntervalsUnderFlood(t *testing.T) {
 	pods := []Peer{{Pods: mustSelector(t, "app=ok")}}
 	blocks := func(v4, v6 string) []Peer {
-		return []Peer{{Block: &Block{CIDR: netip.MustParsePrefix(v4)}}, {Block: &Block{CIDR: netip.MustParsePrefix(v6)}}}
+		return []Peer{
+			{Block: &Block{CIDR: netip.MustParsePrefix(v4)}},
+			{Block: &Block{CIDR: netip.MustParsePrefix(v6)}},
+		}
 	}
-	port, ports := []Port{{Protocol: clusterparts.UDP, Port: 90}}, []Port{{Protocol: clusterparts.UDP, Port: 85, EndPort: 95}}
+	port := []Port{{Protocol: clusterparts.UDP, Port: 90}}
+	ports := []Port{{Protocol: clusterparts.UDP, Port: 85, EndPort: 95}}
 	t.Run("ports", func(t *testing.T) {
 		s := newSite(t)
 		s.expectNoDenialInSwaps(s.hosts[addrs4[17]], Rule{Peers: pods, Ports: port}, Rule{Peers: pods, Ports: ports})
@@ -96,7 +102,10 @@ func TestSwapOfIntervalsUnderFlood(t *testing.T) {
 	t.Run("blocks", func(t *testing.T) {
 		s := newSite(t)
 		s.expectNoDenialInSwaps(s.addOutside(), Rule{Ports: port},
-			Rule{Peers: blocks("11.0.0.0/8", "fe00::/16"), Ports: port}, Rule{Peers: blocks("11.0.0.0/24", "fe00::/64"), Ports: ports})
+			Rule{Peers: blocks("11.0.0.0/8", "fe00::/16"), Ports: port}, Rule{
+				Peers: blocks("11.0.0.0/24", "fe00::/64"),
+				Ports: ports,
+			})
 	})
 }
 

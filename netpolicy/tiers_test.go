@@ -30,59 +30,134 @@ func podsOf(app string) string {
 	return `{"pods":{"namespaceSelector":{},"podSelector":{"matchLabels":{"app":"` + app + `"}}}}`
 }
 
-// TestTiers covers each statement about tiers in the API specification, with pods x, y and z of one namespace and TCP from x
-// to y on port 80.
+// TestTiers covers each statement about tiers in the API specification, with pods x, y and z of one namespace and TCP
+// from x to y on port 80.
 func TestTiers(t *testing.T) {
 	rule := func(action, peers, more string) string {
-		return `[{"action":"` + action + `","` + peers + `":[` + podsOf(map[string]string{"from": "x", "to": "y"}[peers]) + `]` + more + `}]`
+		return `[{"action":"` + action + `","` + peers + `":[` +
+			podsOf(map[string]string{"from": "x", "to": "y"}[peers]) + `]` + more + `}]`
 	}
 	subject := func(app string) string { return `,"subject":` + podsOf(app) }
-	closed := NetworkPolicy{Namespace: "a", Name: "closed", PodSelector: mustSelector(t, "app=y"), Types: []Direction{Ingress}}
-	open := NetworkPolicy{Namespace: "a", Name: "open", PodSelector: mustSelector(t, "app=y"), Types: []Direction{Ingress}, Ingress: []Rule{{}}}
-	const ingress, egress, port80 = `,"ingress":`, `,"egress":`, `,"protocols":[{"tcp":{"destinationPort":{"number":80}}}]`
+	closed := NetworkPolicy{
+		Namespace:   "a",
+		Name:        "closed",
+		PodSelector: mustSelector(t, "app=y"),
+		Types:       []Direction{Ingress},
+	}
+	open := NetworkPolicy{
+		Namespace:   "a",
+		Name:        "open",
+		PodSelector: mustSelector(t, "app=y"),
+		Types:       []Direction{Ingress},
+		Ingress:     []Rule{{}},
+	}
+	const ingress, egress, port80 = `,"ingress":`, `,"egress":`,
+		`,"protocols":[{"tcp":{"destinationPort":{"number":80}}}]`
 	for _, c := range []struct {
 		name            string
 		policies        []NetworkPolicy
 		cluster         []string
 		egress, ingress string
 	}{
-		{"Admin denies before a NetworkPolicy that allows", []NetworkPolicy{open}, []string{namedClusterPolicy("a", tierAdmin+subject("y")+ingress+rule("Deny", "from", ""))},
-			"not isolated", "denied by rule (Admin ClusterNetworkPolicy a ingress[0])"},
-		{"Admin accepts before a NetworkPolicy that isolates", []NetworkPolicy{closed}, []string{namedClusterPolicy("a", tierAdmin+subject("y")+ingress+rule("Accept", "from", port80))},
-			"not isolated", "rule (Admin ClusterNetworkPolicy a ingress[0])"},
+		{
+			"Admin denies before a NetworkPolicy that allows",
+			[]NetworkPolicy{open},
+			[]string{namedClusterPolicy("a", tierAdmin+subject("y")+ingress+rule("Deny", "from", ""))},
+			"not isolated",
+			"denied by rule (Admin ClusterNetworkPolicy a ingress[0])",
+		},
+		{
+			"Admin accepts before a NetworkPolicy that isolates",
+			[]NetworkPolicy{closed},
+			[]string{namedClusterPolicy("a", tierAdmin+subject("y")+ingress+rule("Accept", "from", port80))},
+			"not isolated",
+			"rule (Admin ClusterNetworkPolicy a ingress[0])",
+		},
 		{"Admin passes to the NetworkPolicies", []NetworkPolicy{closed},
-			[]string{namedClusterPolicy("a", tierAdmin+subject("y")+ingress+rule("Pass", "from", "")), namedClusterPolicy("b", `"priority":6,`+tierAdmin+subject("y")+ingress+rule("Accept", "from", ""))},
+			[]string{
+				namedClusterPolicy("a", tierAdmin+subject("y")+ingress+rule("Pass", "from", "")),
+				namedClusterPolicy("b", `"priority":6,`+tierAdmin+subject("y")+ingress+rule("Accept", "from", "")),
+			},
 			"not isolated", "isolated (NetworkPolicy a/closed)"},
-		{"what no rule fits goes on: no isolation", []NetworkPolicy{}, []string{namedClusterPolicy("a", tierAdmin+subject("y")+ingress+strings.Replace(rule("Accept", "from", port80), "80", "81", 1))},
-			"not isolated", "not isolated"},
+		{
+			"what no rule fits goes on: no isolation",
+			[]NetworkPolicy{},
+			[]string{
+				namedClusterPolicy("a", tierAdmin+subject("y")+ingress+
+					strings.Replace(rule("Accept", "from", port80), "80", "81", 1)),
+			},
+			"not isolated",
+			"not isolated",
+		},
 		{"without rules nothing happens", nil, []string{namedClusterPolicy("a", tierAdmin+subject("y")), namedClusterPolicy("b", tierBaseline+subject("y"))}, "not isolated", "not isolated"},
-		{"Baseline denies who no NetworkPolicy isolates", nil, []string{namedClusterPolicy("b", tierBaseline+subject("y")+ingress+rule("Deny", "from", ""))},
-			"not isolated", "denied by rule (Baseline ClusterNetworkPolicy b ingress[0])"},
-		{"a NetworkPolicy overrides Baseline", []NetworkPolicy{open}, []string{namedClusterPolicy("b", tierBaseline+subject("y")+ingress+rule("Deny", "from", ""))},
-			"not isolated", "rule (NetworkPolicy a/open ingress[0])"},
-		{"Baseline applies per direction: y is isolated for ingress, x not for egress", []NetworkPolicy{open}, []string{namedClusterPolicy("b", tierBaseline+subject("x")+egress+rule("Deny", "to", ""))},
-			"denied by rule (Baseline ClusterNetworkPolicy b egress[0])", "rule (NetworkPolicy a/open ingress[0])"},
-		{"isolated for ingress alone, x still meets Baseline for egress", []NetworkPolicy{{Namespace: "a", Name: "in", PodSelector: mustSelector(t, "app=x"), Types: []Direction{Ingress}}},
-			[]string{namedClusterPolicy("b", tierBaseline+subject("x")+egress+rule("Deny", "to", ""))}, "denied by rule (Baseline ClusterNetworkPolicy b egress[0])", "not isolated"},
+		{
+			"Baseline denies who no NetworkPolicy isolates",
+			nil,
+			[]string{namedClusterPolicy("b", tierBaseline+subject("y")+ingress+rule("Deny", "from", ""))},
+			"not isolated",
+			"denied by rule (Baseline ClusterNetworkPolicy b ingress[0])",
+		},
+		{
+			"a NetworkPolicy overrides Baseline",
+			[]NetworkPolicy{open},
+			[]string{namedClusterPolicy("b", tierBaseline+subject("y")+ingress+rule("Deny", "from", ""))},
+			"not isolated",
+			"rule (NetworkPolicy a/open ingress[0])",
+		},
+		{
+			"Baseline applies per direction: y is isolated for ingress, x not for egress",
+			[]NetworkPolicy{open},
+			[]string{namedClusterPolicy("b", tierBaseline+subject("x")+egress+rule("Deny", "to", ""))},
+			"denied by rule (Baseline ClusterNetworkPolicy b egress[0])",
+			"rule (NetworkPolicy a/open ingress[0])",
+		},
+		{
+			"isolated for ingress alone, x still meets Baseline for egress",
+			[]NetworkPolicy{
+				{Namespace: "a", Name: "in", PodSelector: mustSelector(t, "app=x"), Types: []Direction{Ingress}},
+			},
+			[]string{namedClusterPolicy("b", tierBaseline+subject("x")+egress+rule("Deny", "to", ""))},
+			"denied by rule (Baseline ClusterNetworkPolicy b egress[0])",
+			"not isolated",
+		},
 		{"Pass in Baseline is the default: allowed", nil,
-			[]string{namedClusterPolicy("b", tierBaseline+subject("y")+ingress+rule("Pass", "from", "")), namedClusterPolicy("c", `"priority":6,`+tierBaseline+subject("y")+ingress+rule("Deny", "from", ""))},
+			[]string{
+				namedClusterPolicy("b", tierBaseline+subject("y")+ingress+rule("Pass", "from", "")),
+				namedClusterPolicy("c", `"priority":6,`+tierBaseline+subject("y")+ingress+rule("Deny", "from", "")),
+			},
 			"not isolated", "not isolated"},
 		{"the lower priority first, as a number", nil,
-			[]string{namedClusterPolicy("a", `"priority":10,`+tierAdmin+subject("y")+ingress+rule("Deny", "from", "")), namedClusterPolicy("b", `"priority":9,`+tierAdmin+subject("y")+ingress+rule("Accept", "from", ""))},
+			[]string{
+				namedClusterPolicy("a", `"priority":10,`+tierAdmin+subject("y")+ingress+rule("Deny", "from", "")),
+				namedClusterPolicy("b", `"priority":9,`+tierAdmin+subject("y")+ingress+rule("Accept", "from", "")),
+			},
 			"not isolated", "rule (Admin ClusterNetworkPolicy b ingress[0])"},
 		{"of equal priorities the first by name", nil,
-			[]string{namedClusterPolicy("b", tierAdmin+subject("y")+ingress+rule("Accept", "from", "")), namedClusterPolicy("a", tierAdmin+subject("y")+ingress+rule("Deny", "from", ""))},
+			[]string{
+				namedClusterPolicy("b", tierAdmin+subject("y")+ingress+rule("Accept", "from", "")),
+				namedClusterPolicy("a", tierAdmin+subject("y")+ingress+rule("Deny", "from", "")),
+			},
 			"not isolated", "denied by rule (Admin ClusterNetworkPolicy a ingress[0])"},
-		{"Accept for egress does not open the destination", []NetworkPolicy{closed}, []string{namedClusterPolicy("a", tierAdmin+subject("x")+egress+rule("Accept", "to", ""))},
-			"rule (Admin ClusterNetworkPolicy a egress[0])", "isolated (NetworkPolicy a/closed)"},
+		{
+			"Accept for egress does not open the destination",
+			[]NetworkPolicy{closed},
+			[]string{namedClusterPolicy("a", tierAdmin+subject("x")+egress+rule("Accept", "to", ""))},
+			"rule (Admin ClusterNetworkPolicy a egress[0])",
+			"isolated (NetworkPolicy a/closed)",
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			w := World{Namespaces: []clusterparts.Namespace{{Name: "a"}}, Pods: []clusterparts.Pod{testPod("x", "x", "10.0.0.1"), testPod("y", "y", "10.0.0.2")}}
+			w := World{
+				Namespaces: []clusterparts.Namespace{{Name: "a"}},
+				Pods:       []clusterparts.Pod{testPod("x", "x", "10.0.0.1"), testPod("y", "y", "10.0.0.2")},
+			}
 			o := Objects{Policies: c.policies, ClusterPolicies: clusterPolicies(t, c.cluster...)}
 			p, err := New(w, o)
 			must(t, err)
 			f := Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:80"), Proto: clusterparts.TCP}
-			if e, i := (oracle{w: w, o: o}).allowed(f); e == strings.HasPrefix(c.egress, "denied") || i == (strings.HasPrefix(c.ingress, "denied") || strings.HasPrefix(c.ingress, "isolated")) {
+			e, i := (oracle{w: w, o: o}).allowed(f)
+			if e == strings.HasPrefix(c.egress, "denied") ||
+				i == (strings.HasPrefix(c.ingress, "denied") || strings.HasPrefix(c.ingress, "isolated")) {
 				t.Errorf("the oracle says egress %v, ingress %v", e, i)
 			}
 			if d := p.Allowed(f); d.Egress.String() != c.egress || d.Ingress.String() != c.ingress {
@@ -97,9 +172,15 @@ func TestTiers(t *testing.T) {
 
 // A pod reaches its own address whatever policies say, and itself through a service unless a ClusterPolicy denies that.
 func TestReachesItself(t *testing.T) {
-	w := World{Namespaces: []clusterparts.Namespace{{Name: "a"}}, Pods: []clusterparts.Pod{testPod("x", "x", "10.0.0.1")}}
-	closed := []NetworkPolicy{{Namespace: "a", Name: "closed", PodSelector: mustSelector(t, ""), Types: []Direction{Ingress, Egress}}}
-	deny := clusterPolicies(t, namedClusterPolicy("no", tierAdmin+`,"subject":{"namespaces":{}},"egress":[{"action":"Deny","to":[{"namespaces":{}}]}]`))
+	w := World{
+		Namespaces: []clusterparts.Namespace{{Name: "a"}},
+		Pods:       []clusterparts.Pod{testPod("x", "x", "10.0.0.1")},
+	}
+	closed := []NetworkPolicy{
+		{Namespace: "a", Name: "closed", PodSelector: mustSelector(t, ""), Types: []Direction{Ingress, Egress}},
+	}
+	deny := clusterPolicies(t, namedClusterPolicy("no",
+		tierAdmin+`,"subject":{"namespaces":{}},"egress":[{"action":"Deny","to":[{"namespaces":{}}]}]`))
 	for _, c := range []struct {
 		o                Objects
 		direct, throughs Why
@@ -120,10 +201,18 @@ func TestReachesItself(t *testing.T) {
 // An invalid ClusterPolicy fails closed rule by rule, provided that its scope is valid.
 func TestBadClusterPolicyFailsClosed(t *testing.T) {
 	tr := newTracker(t, TrackerConfig{})
-	must(t, tr.SetNamespace(clusterparts.Namespace{Name: "a"}), tr.SetPod(testPod("x", "x", "10.0.0.1")), tr.SetPod(testPod("y", "y", "10.0.0.2")))
+	must(t, tr.SetNamespace(clusterparts.Namespace{Name: "a"}), tr.SetPod(testPod("x", "x", "10.0.0.1")),
+		tr.SetPod(testPod("y", "y", "10.0.0.2")))
 	all := ClusterPeer{Namespaces: mustSelector(t, "")}
-	good := ClusterPolicy{Name: "p", Tier: Admin, Subject: ClusterPeer{Namespaces: mustSelector(t, ""), Pods: mustSelector(t, "app=y")},
-		Ingress: []ClusterRule{{Action: Accept, Peers: []ClusterPeer{all}, Ports: []Port{{Port: 80}}}, {Action: Deny, Peers: []ClusterPeer{all}, Ports: []Port{{Port: 81}}}}}
+	good := ClusterPolicy{
+		Name:    "p",
+		Tier:    Admin,
+		Subject: ClusterPeer{Namespaces: mustSelector(t, ""), Pods: mustSelector(t, "app=y")},
+		Ingress: []ClusterRule{
+			{Action: Accept, Peers: []ClusterPeer{all}, Ports: []Port{{Port: 80}}},
+			{Action: Deny, Peers: []ClusterPeer{all}, Ports: []Port{{Port: 81}}},
+		},
+	}
 	check := func(what string, ports ...bool) {
 		t.Helper()
 		for i, want := range ports {

@@ -60,9 +60,12 @@ func NewTracker(cfg TrackerConfig) (*Tracker, error) {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	return &Tracker{builder: newSnapshotBuilder(snapshot{}), rejections: validation.NewRejections(log, "netpolicy: invalid object rejected"),
-		deferred: &deferredPods{byNamespace: map[string]map[string]*deferredPod{}},
-		unread:   validation.NewRejections(log, "netpolicy: policies do not see the unread fields of an object")}, nil
+	return &Tracker{
+		builder:    newSnapshotBuilder(snapshot{}),
+		rejections: validation.NewRejections(log, "netpolicy: invalid object rejected"),
+		deferred:   &deferredPods{byNamespace: map[string]map[string]*deferredPod{}},
+		unread:     validation.NewRejections(log, "netpolicy: policies do not see the unread fields of an object"),
+	}, nil
 }
 
 // SetNamespace adds or updates a namespace. No namespaceSelector matches the pods of a namespace that is not set.
@@ -136,8 +139,8 @@ func (t *Tracker) DeletePod(key string) error {
 }
 
 // SetPolicy adds or updates a policy. An invalid policy returns an error and fails closed: the pods that it selects are
-// isolated in its directions until a valid version arrives, so that a mistake in a rule does not leave them open. If its
-// name or pod selector is unusable too, the previous version stays.
+// isolated in its directions until a valid version arrives, so that a mistake in a rule does not leave them open. If
+// its name or pod selector is unusable too, the previous version stays.
 func (t *Tracker) SetPolicy(p NetworkPolicy) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -167,9 +170,9 @@ func (t *Tracker) DeletePolicy(key string) error {
 	return t.deleteObject(kindNetworkPolicy+" "+key, func() bool { return builderOf(t).deletePolicy(key) })
 }
 
-// SetClusterPolicy adds or updates a ClusterPolicy. An invalid policy returns an error, but still takes effect if its name,
-// tier and subject are valid. Its invalid rules then fail closed: an Accept rule matches nothing, and any other rule denies
-// everything. Otherwise the previous version stays.
+// SetClusterPolicy adds or updates a ClusterPolicy. An invalid policy returns an error, but still takes effect if its
+// name, tier and subject are valid. Its invalid rules then fail closed: an Accept rule matches nothing, and any other
+// rule denies everything. Otherwise the previous version stays.
 func (t *Tracker) SetClusterPolicy(p ClusterPolicy) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -182,12 +185,14 @@ func (t *Tracker) SetClusterPolicy(p ClusterPolicy) error {
 
 // DeleteClusterPolicy removes a ClusterPolicy.
 func (t *Tracker) DeleteClusterPolicy(key string) error {
-	return t.deleteObject(kindClusterPolicy+" "+key, func() bool { return builderOf(t).deletePolicy(clusterPolicyKey(key)) })
+	return t.deleteObject(kindClusterPolicy+" "+key, func() bool {
+		return builderOf(t).deletePolicy(clusterPolicyKey(key))
+	})
 }
 
-// Resolved records that a domain name resolved to addrs. Rules for that name match each address from now on for ttl, and at
-// least a second; call Expire to end that. Pass the name that the client queried, even if it is an alias. At most 50,000
-// addresses are cached; beyond that, those that expire first are evicted.
+// Resolved records that a domain name resolved to addrs. Rules for that name match each address from now on for ttl,
+// and at least a second; call Expire to end that. Pass the name that the client queried, even if it is an alias. At
+// most 50,000 addresses are cached; beyond that, those that expire first are evicted.
 //
 // To wait until the kernel allows the addresses, use [Enforcer.Resolved] instead.
 func (t *Tracker) Resolved(now time.Time, name string, addrs []netip.Addr, ttl time.Duration) error {
@@ -201,8 +206,8 @@ func (t *Tracker) Resolved(now time.Time, name string, addrs []netip.Addr, ttl t
 	return nil
 }
 
-// Expire removes the resolved addresses that have expired by now. It returns the next expiry, or the zero time if there is
-// none.
+// Expire removes the resolved addresses that have expired by now. It returns the next expiry, or the zero time if there
+// is none.
 func (t *Tracker) Expire(now time.Time) time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -234,8 +239,8 @@ func (t *Tracker) WaitRevision(ctx context.Context, rev uint64) error {
 	return t.reached.Wait(ctx, rev)
 }
 
-// Policies returns an immutable snapshot of the current state, in time proportional to the changes since the last one. It
-// returns the same pointer while nothing changes.
+// Policies returns an immutable snapshot of the current state, in time proportional to the changes since the last one.
+// It returns the same pointer while nothing changes.
 func (t *Tracker) Policies() *Policies {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -269,9 +274,9 @@ func (t *Tracker) Admit(ctx context.Context, client, target netip.AddrPort, prot
 // WatchKey is the only key that [Tracker.Watch] uses.
 const WatchKey = "policies"
 
-// Watch yields whole snapshots under WatchKey. After the first Sync it yields a Put with the current snapshot and Synced,
-// then a Put for each later snapshot, or Progress if only the revision advanced. A slow consumer skips to the latest
-// snapshot. The last pair carries ctx's error.
+// Watch yields whole snapshots under WatchKey. After the first Sync it yields a Put with the current snapshot and
+// Synced, then a Put for each later snapshot, or Progress if only the revision advanced. A slow consumer skips to the
+// latest snapshot. The last pair carries ctx's error.
 func (t *Tracker) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[*Policies], error] {
 	return func(yield func(clusterparts.Event[*Policies], error) bool) {
 		var last *Policies
@@ -295,7 +300,8 @@ func (t *Tracker) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[*Polic
 				if last != nil && last.sameSnapshot(now) {
 					ev = clusterparts.Event[*Policies]{Op: clusterparts.Progress, Revision: now.rev}
 				}
-				if !yield(ev, nil) || last == nil && !yield(clusterparts.Event[*Policies]{Op: clusterparts.Synced, Revision: now.rev}, nil) {
+				if !yield(ev, nil) || last == nil &&
+					!yield(clusterparts.Event[*Policies]{Op: clusterparts.Synced, Revision: now.rev}, nil) {
 					return
 				}
 				last = now

@@ -32,7 +32,12 @@ func TestTrackerFollows(t *testing.T) {
 			return p
 		})
 		cluster := watchtest.NewSource(store, func(i, n int) ClusterPolicy {
-			p := ClusterPolicy{Name: watchtest.Key(i), Labels: labels(n), Tier: Admin, Subject: ClusterPeer{Namespaces: everything}}
+			p := ClusterPolicy{
+				Name:    watchtest.Key(i),
+				Labels:  labels(n),
+				Tier:    Admin,
+				Subject: ClusterPeer{Namespaces: everything},
+			}
 			if n < 0 {
 				p.Subject = ClusterPeer{}
 			}

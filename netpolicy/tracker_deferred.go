@@ -7,8 +7,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// deferredPods are pods that a tracker has not indexed, because it has had no policy and nobody has asked for a snapshot. Many
-// clusters stay that way, and such a pod takes a fraction of the time and memory.
+// deferredPods are pods that a tracker has not indexed, because it has had no policy and nobody has asked for a
+// snapshot. Many clusters stay that way, and such a pod takes a fraction of the time and memory.
 type deferredPods struct {
 	byNamespace map[string]map[string]*deferredPod
 	count       int

@@ -20,8 +20,13 @@ func TestDeferredPodsChangeNoResult(t *testing.T) {
 		eager.Policies()
 		for step := range 40 {
 			p := clusterparts.Pod{
-				Namespace: fmt.Sprint("ns", r.IntN(2)), Name: fmt.Sprint("p", r.IntN(3)), Addrs: []netip.Addr{addr()},
-				HostNetwork: rarely(), Finished: rarely(), Terminating: rarely(), Ports: []clusterparts.PodPort{{Name: "http", Port: 80}},
+				Namespace:   fmt.Sprint("ns", r.IntN(2)),
+				Name:        fmt.Sprint("p", r.IntN(3)),
+				Addrs:       []netip.Addr{addr()},
+				HostNetwork: rarely(),
+				Finished:    rarely(),
+				Terminating: rarely(),
+				Ports:       []clusterparts.PodPort{{Name: "http", Port: 80}},
 			}
 			if rarely() {
 				p.Hostname = "h"
@@ -34,7 +39,9 @@ func TestDeferredPodsChangeNoResult(t *testing.T) {
 				}
 				if step == 30 {
 					var denyAll NetworkPolicy
-					err = errors.Join(err, denyAll.UnmarshalJSON([]byte(`{"metadata":{"namespace":"ns0","name":"p"},"spec":{"podSelector":{}}}`)))
+					err = errors.Join(err, denyAll.UnmarshalJSON(
+						[]byte(`{"metadata":{"namespace":"ns0","name":"p"},"spec":{"podSelector":{}}}`),
+					))
 					err = errors.Join(err, tr.SetPolicy(denyAll))
 				}
 				if err != nil {

@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
-// After incremental updates in any order, a Tracker matches what New builds from the final state: the same decisions and
-// plan, and no leaked internal state. Earlier snapshots are unchanged.
+// After incremental updates in any order, a Tracker matches what New builds from the final state: the same decisions
+// and plan, and no leaked internal state. Earlier snapshots are unchanged.
 func TestTrackerAgainstNew(t *testing.T) {
 	steps, rebased := 0, 0
 	for seed := range scale.Seeds(t, scale.ForRace(25, 10)) {
@@ -25,7 +25,10 @@ func TestTrackerAgainstNew(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		spaces, pods, nodes, policies := map[string]clusterparts.Namespace{}, map[string]clusterparts.Pod{}, map[string]clusterparts.Node{}, map[string]NetworkPolicy{}
+		spaces := map[string]clusterparts.Namespace{}
+		pods := map[string]clusterparts.Pod{}
+		nodes := map[string]clusterparts.Node{}
+		policies := map[string]NetworkPolicy{}
 		cluster := map[string]ClusterPolicy{}
 		var clock time.Time
 		type snap struct {
@@ -87,7 +90,8 @@ func TestTrackerAgainstNew(t *testing.T) {
 				case 12:
 					clock = clock.Add(time.Second)
 					for n := range g.resolved() {
-						err = errors.Join(err, tr.Resolved(clock, n.domain, []netip.Addr{n.addr}, time.Duration(g.IntN(5))*time.Second))
+						err = errors.Join(err, tr.Resolved(clock, n.domain, []netip.Addr{n.addr},
+							time.Duration(g.IntN(5))*time.Second))
 					}
 				}
 				if err != nil {
@@ -95,7 +99,11 @@ func TestTrackerAgainstNew(t *testing.T) {
 				}
 			}
 			now := tr.Policies()
-			w := World{slices.Collect(maps.Values(spaces)), slices.Collect(maps.Values(pods)), slices.Collect(maps.Values(nodes))}
+			w := World{
+				slices.Collect(maps.Values(spaces)),
+				slices.Collect(maps.Values(pods)),
+				slices.Collect(maps.Values(nodes)),
+			}
 			o := Objects{slices.Collect(maps.Values(policies)), slices.Collect(maps.Values(cluster))}
 			fresh, err := New(w, o)
 			if err != nil {
@@ -108,15 +116,20 @@ func TestTrackerAgainstNew(t *testing.T) {
 			fresh = fresh.withOverlay(nil, names)
 			for range 20 {
 				f := g.flow()
-				if a, b := now.Allowed(f), fresh.Allowed(f); a.Allow != b.Allow || a.Egress.String() != b.Egress.String() || a.Ingress.String() != b.Ingress.String() {
-					t.Fatalf("seed %d step %d: tracker\n%snew\n%s%s", seed, step, now.Explain(f), fresh.Explain(f), describeInput(w, o))
+				a, b := now.Allowed(f), fresh.Allowed(f)
+				if a.Allow != b.Allow || a.Egress.String() != b.Egress.String() ||
+					a.Ingress.String() != b.Ingress.String() {
+					t.Fatalf("seed %d step %d: tracker\n%snew\n%s%s",
+						seed, step, now.Explain(f), fresh.Explain(f), describeInput(w, o))
 				}
 			}
 			at := Target{Node: pick(g, "", "node1"), PodPrefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.16/28")}}
 			a, b := now.Compile(at), fresh.Compile(at)
 			for i := range a.table.Sets {
-				if del, add := nft.DiffElements(a.table.Sets[i].Elements, b.table.Sets[i].Elements); len(del)+len(add) > 0 {
-					t.Fatalf("seed %d step %d: tracker's %s has %v, new's %v\n%s", seed, step, a.table.Sets[i].Name, del, add, describeInput(w, o))
+				del, add := nft.DiffElements(a.table.Sets[i].Elements, b.table.Sets[i].Elements)
+				if len(del)+len(add) > 0 {
+					t.Fatalf("seed %d step %d: tracker's %s has %v, new's %v\n%s",
+						seed, step, a.table.Sets[i].Name, del, add, describeInput(w, o))
 				}
 			}
 			whole := now.withOverlay(nil, extra)
@@ -128,7 +141,8 @@ func TestTrackerAgainstNew(t *testing.T) {
 					_ = have.apply(newElementIndex(target).advanceTo(state))
 					_ = want.apply(newElementIndex(target).advanceTo(*snapshotOf(whole)))
 					if diff := have.diff(want); diff != "" || state.describeSize() != snapshotOf(whole).describeSize() {
-						t.Fatalf("seed %d step %d: rebased: %s, whole: %s; %s\n%s", seed, step, state.describeSize(), snapshotOf(whole).describeSize(), diff, describeInput(w, o))
+						t.Fatalf("seed %d step %d: rebased: %s, whole: %s; %s\n%s", seed, step, state.describeSize(),
+							snapshotOf(whole).describeSize(), diff, describeInput(w, o))
 					}
 					whole = &Policies{state: &state}
 				}
@@ -145,7 +159,8 @@ func TestTrackerAgainstNew(t *testing.T) {
 				want := kernelSets{}
 				_ = want.apply(newElementIndex(target).advanceTo(*snapshotOf(seen)))
 				if diff := kernel.diff(want); diff != "" || moving.total != kernel.len() {
-					t.Fatalf("seed %d step %d: %d elements counted, %d there: %s\n%s", seed, step, moving.total, kernel.len(), diff, describeInput(w, o))
+					t.Fatalf("seed %d step %d: %d elements counted, %d there: %s\n%s",
+						seed, step, moving.total, kernel.len(), diff, describeInput(w, o))
 				}
 			}
 			if a, b := snapshotOf(now).describeSize(), snapshotOf(fresh).describeSize(); a != b {
@@ -209,7 +224,8 @@ func (k kernelSets) diff(want kernelSets) string {
 	return ""
 }
 
-// describeSize summarizes the internal sizes and reference counts, which must be equal for snapshots of the same objects.
+// describeSize summarizes the internal sizes and reference counts, which must be equal for snapshots of the same
+// objects.
 func (s *snapshot) describeSize() string {
 	refs := 0
 	for _, x := range s.idents.All() {
@@ -221,6 +237,7 @@ func (s *snapshot) describeSize() string {
 	for _, x := range s.groups.All() {
 		refs += 1000000 * x.refs
 	}
-	return fmt.Sprintf("%+v, %d addresses, %d ports asked for, %d and %d labels, %d references", s.countObjects(), s.addrs.Len(), s.egressPortNames.Len(),
+	return fmt.Sprintf("%+v, %d addresses, %d ports asked for, %d and %d labels, %d references",
+		s.countObjects(), s.addrs.Len(), s.egressPortNames.Len(),
 		s.groupIndex.byLabel.Len(), s.policyIndex.byLabel.Len(), refs)
 }

@@ -38,12 +38,13 @@ func testPod(name, app string, addrs ...string) clusterparts.Pod {
 	return p
 }
 
-// An invalid policy isolates the pods that it selects; without a usable selector the last valid version stays. Either way it
-// is rejected, counted, and logged once.
+// An invalid policy isolates the pods that it selects; without a usable selector the last valid version stays. Either
+// way it is rejected, counted, and logged once.
 func TestBadPolicyFailsClosed(t *testing.T) {
 	var log bytes.Buffer
 	tr := newTracker(t, TrackerConfig{Logger: slog.New(slog.NewTextHandler(&log, nil))})
-	must(t, tr.SetNamespace(clusterparts.Namespace{Name: "a"}), tr.SetPod(testPod("x", "x", "10.0.0.1")), tr.SetPod(testPod("y", "y", "10.0.0.2")), tr.Sync(1))
+	must(t, tr.SetNamespace(clusterparts.Namespace{Name: "a"}), tr.SetPod(testPod("x", "x", "10.0.0.1")),
+		tr.SetPod(testPod("y", "y", "10.0.0.2")), tr.Sync(1))
 	in := Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:80")}
 	out := Flow{Src: addrPort("10.0.0.2:1"), Dst: addrPort("10.0.0.1:80")}
 	check := func(what string, wantIn, wantOut bool) {
@@ -85,11 +86,15 @@ func TestBadPolicyFailsClosed(t *testing.T) {
 	bad.PodSelector = nil
 	refused(bad)
 	check("selects nothing: the last good one stays", true, true)
-	must(t, tr.DeletePolicy("a/p"), tr.DeletePolicy("a/p"), tr.DeletePolicy("nonsense"), tr.DeletePod("nonsense"), tr.DeleteNamespace("no"), tr.DeleteNode("no"))
+	must(t, tr.DeletePolicy("a/p"), tr.DeletePolicy("a/p"), tr.DeletePolicy("nonsense"), tr.DeletePod("nonsense"),
+		tr.DeleteNamespace("no"), tr.DeleteNode("no"))
 
 	for _, err := range []error{
-		tr.SetPod(clusterparts.Pod{Name: "x"}), tr.SetPod(clusterparts.Pod{Namespace: "a/b", Name: "x"}), tr.SetPod(clusterparts.Pod{Namespace: "a", Name: "x", Addrs: []netip.Addr{{}}}),
-		tr.SetNamespace(clusterparts.Namespace{}), tr.SetNode(clusterparts.Node{Name: "n", Addrs: []netip.Addr{{}}}),
+		tr.SetPod(clusterparts.Pod{Name: "x"}),
+		tr.SetPod(clusterparts.Pod{Namespace: "a/b", Name: "x"}),
+		tr.SetPod(clusterparts.Pod{Namespace: "a", Name: "x", Addrs: []netip.Addr{{}}}),
+		tr.SetNamespace(clusterparts.Namespace{}),
+		tr.SetNode(clusterparts.Node{Name: "n", Addrs: []netip.Addr{{}}}),
 	} {
 		if fe := (*clusterparts.FieldError)(nil); !errors.As(err, &fe) {
 			t.Errorf("%v is no FieldError", err)
@@ -109,7 +114,8 @@ func TestNewRefuses(t *testing.T) {
 	if n := len(fieldErrors(err)); n != 9 {
 		t.Errorf("%d faults: %v", n, err)
 	}
-	if p, err := New(World{}, Objects{}); err != nil || !p.Allowed(Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:80")}).Allow || p.Len() != 0 {
+	if p, err := New(World{}, Objects{}); err != nil ||
+		!p.Allowed(Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:80")}).Allow || p.Len() != 0 {
 		t.Errorf("nothing at all: %v", err)
 	}
 }
@@ -117,7 +123,12 @@ func TestNewRefuses(t *testing.T) {
 // Setting equal values again keeps the same snapshot.
 func TestIdempotent(t *testing.T) {
 	tr := newTracker(t, TrackerConfig{})
-	policy := NetworkPolicy{Namespace: "a", Name: "p", PodSelector: mustSelector(t, "app=y"), Ingress: []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=x")}}}}}
+	policy := NetworkPolicy{
+		Namespace:   "a",
+		Name:        "p",
+		PodSelector: mustSelector(t, "app=y"),
+		Ingress:     []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=x")}}}},
+	}
 	again := func() {
 		same := policy
 		same.PodSelector = mustSelector(t, "app=y")
@@ -125,7 +136,8 @@ func TestIdempotent(t *testing.T) {
 		ready := testPod("x", "x", "10.0.0.1")
 		ready.Ready = !ready.Ready // irrelevant to policies
 		must(t, tr.SetNamespace(clusterparts.Namespace{Name: "a"}), tr.SetPod(ready), tr.SetPolicy(same),
-			tr.SetNode(clusterparts.Node{Name: "n", Addrs: []netip.Addr{netip.MustParseAddr("192.168.0.1")}}), tr.Sync(3))
+			tr.SetNode(clusterparts.Node{Name: "n", Addrs: []netip.Addr{netip.MustParseAddr("192.168.0.1")}}),
+			tr.Sync(3))
 	}
 	again()
 	before := tr.Policies()
@@ -161,7 +173,8 @@ func TestTrackerWatch(t *testing.T) {
 			synctest.Wait()
 			select {
 			case g := <-events:
-				if g.err != nil || g.ev.Op != op || g.ev.Revision != rev || op == clusterparts.Put && (g.ev.Key != WatchKey || g.ev.Value.Revision() != rev) {
+				if g.err != nil || g.ev.Op != op || g.ev.Revision != rev ||
+					op == clusterparts.Put && (g.ev.Key != WatchKey || g.ev.Value.Revision() != rev) {
 					t.Fatalf("%+v, want %v at %d", g, op, rev)
 				}
 				return g.ev.Value
@@ -207,8 +220,14 @@ func TestTrackerWatch(t *testing.T) {
 func TestAdmit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tr := newTracker(t, TrackerConfig{})
-		must(t, tr.SetNamespace(clusterparts.Namespace{Name: "a"}), tr.SetPod(testPod("x", "x", "10.0.0.1")), tr.SetPod(testPod("y", "y", "10.0.0.2")),
-			tr.SetPolicy(NetworkPolicy{Namespace: "a", Name: "p", PodSelector: mustSelector(t, "app=y"), Ingress: []Rule{{Ports: []Port{{Port: 80}}}}}))
+		must(t, tr.SetNamespace(clusterparts.Namespace{Name: "a"}), tr.SetPod(testPod("x", "x", "10.0.0.1")),
+			tr.SetPod(testPod("y", "y", "10.0.0.2")),
+			tr.SetPolicy(NetworkPolicy{
+				Namespace:   "a",
+				Name:        "p",
+				PodSelector: mustSelector(t, "app=y"),
+				Ingress:     []Rule{{Ports: []Port{{Port: 80}}}},
+			}))
 		var early error
 		waits := true
 		go func() {
@@ -221,7 +240,8 @@ func TestAdmit(t *testing.T) {
 		}
 		short, cancel := context.WithCancel(t.Context())
 		cancel()
-		if err := tr.Admit(short, addrPort("10.0.0.1:5"), addrPort("10.0.0.2:80"), ""); !errors.Is(err, context.Canceled) {
+		if err := tr.Admit(short, addrPort("10.0.0.1:5"), addrPort("10.0.0.2:80"), ""); !errors.Is(err,
+			context.Canceled) {
 			t.Error(err)
 		}
 		must(t, tr.Sync(0))
@@ -234,7 +254,8 @@ func TestAdmit(t *testing.T) {
 		if !errors.As(err, &de) || de.Decision.Ingress.Why != Isolated || de.Flow.Dst.Port() != 81 {
 			t.Errorf("%v", err)
 		}
-		if want := "netpolicy: denied: TCP 10.0.0.1:5 > 10.0.0.2:81; ingress: isolated (NetworkPolicy a/p)"; err.Error() != want {
+		want := "netpolicy: denied: TCP 10.0.0.1:5 > 10.0.0.2:81; ingress: isolated (NetworkPolicy a/p)"
+		if err.Error() != want {
 			t.Errorf("%q", err)
 		}
 		must(t, tr.WaitRevision(t.Context(), 0))
@@ -248,12 +269,29 @@ func TestFollow(t *testing.T) {
 	ended := make(chan error, 1)
 	go func() {
 		ended <- clusterparts.Follow(ctx, tr.Sync,
-			clusterparts.In(clusterparts.Of(clusterparts.Namespace.Key, clusterparts.Namespace{Name: "a"}), tr.SetNamespace, tr.DeleteNamespace),
-			clusterparts.In(clusterparts.Of(clusterparts.Pod.Key, testPod("x", "x", "10.0.0.1"), testPod("y", "y", "10.0.0.2")), tr.SetPod, tr.DeletePod),
-			clusterparts.In(clusterparts.Of(clusterparts.Node.Key, clusterparts.Node{Name: "n"}), tr.SetNode, tr.DeleteNode),
-			clusterparts.In(clusterparts.Of(NetworkPolicy.Key, NetworkPolicy{Namespace: "a", Name: "p", PodSelector: mustSelector(t, "app=y")}), tr.SetPolicy, tr.DeletePolicy),
-			clusterparts.In(clusterparts.Of(ClusterPolicy.Key, ClusterPolicy{Name: "p", Tier: Admin, Subject: ClusterPeer{Namespaces: mustSelector(t, "")},
-				Ingress: []ClusterRule{{Action: Accept, Peers: []ClusterPeer{{Namespaces: mustSelector(t, "")}}, Ports: []Port{{Port: 81}}}}}), tr.SetClusterPolicy, tr.DeleteClusterPolicy))
+			clusterparts.In(clusterparts.Of(clusterparts.Namespace.Key, clusterparts.Namespace{Name: "a"}),
+				tr.SetNamespace, tr.DeleteNamespace),
+			clusterparts.In(clusterparts.Of(clusterparts.Pod.Key, testPod("x", "x", "10.0.0.1"),
+				testPod("y", "y", "10.0.0.2")), tr.SetPod, tr.DeletePod),
+			clusterparts.In(clusterparts.Of(clusterparts.Node.Key, clusterparts.Node{Name: "n"}), tr.SetNode,
+				tr.DeleteNode),
+			clusterparts.In(clusterparts.Of(NetworkPolicy.Key, NetworkPolicy{
+				Namespace:   "a",
+				Name:        "p",
+				PodSelector: mustSelector(t, "app=y"),
+			}), tr.SetPolicy, tr.DeletePolicy),
+			clusterparts.In(clusterparts.Of(ClusterPolicy.Key, ClusterPolicy{
+				Name:    "p",
+				Tier:    Admin,
+				Subject: ClusterPeer{Namespaces: mustSelector(t, "")},
+				Ingress: []ClusterRule{
+					{
+						Action: Accept,
+						Peers:  []ClusterPeer{{Namespaces: mustSelector(t, "")}},
+						Ports:  []Port{{Port: 81}},
+					},
+				},
+			}), tr.SetClusterPolicy, tr.DeleteClusterPolicy))
 	}()
 	must(t, tr.WaitRevision(t.Context(), 0))
 	if tr.Policies().Allowed(Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:80")}).Allow {
@@ -269,8 +307,10 @@ func TestFollow(t *testing.T) {
 // A partly unreadable manifest, such as one of a later version, fails closed if the caller ignores the error.
 func TestUnreadableManifestFailsClosed(t *testing.T) {
 	tr := newTracker(t, TrackerConfig{})
-	must(t, tr.SetNamespace(clusterparts.Namespace{Name: "a"}), tr.SetPod(testPod("x", "x", "10.0.0.1")), tr.SetPod(testPod("y", "y", "10.0.0.2")))
-	in, out := Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:80")}, Flow{Src: addrPort("10.0.0.2:1"), Dst: addrPort("10.0.0.1:80")}
+	must(t, tr.SetNamespace(clusterparts.Namespace{Name: "a"}), tr.SetPod(testPod("x", "x", "10.0.0.1")),
+		tr.SetPod(testPod("y", "y", "10.0.0.2")))
+	in := Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:80")}
+	out := Flow{Src: addrPort("10.0.0.2:1"), Dst: addrPort("10.0.0.1:80")}
 	for _, c := range []struct {
 		spec    string
 		in, out bool

@@ -5,17 +5,17 @@ import (
 	"math/bits"
 )
 
-// persistentMap is a map whose copies are snapshots: later changes to the original do not affect them. It is a compressed
-// hash-array mapped prefix trie (Steindorfer and Vinju, "Optimizing Hash-Array Mapped Tries for Fast and Lean Immutable JVM
-// Collections", OOPSLA 2015), so two versions can be compared in time proportional to their difference. The zero value is
-// empty, and readers need no lock.
+// persistentMap is a map whose copies are snapshots: later changes to the original do not affect them. It is a
+// compressed hash-array mapped prefix trie (Steindorfer and Vinju, "Optimizing Hash-Array Mapped Tries for Fast and
+// Lean Immutable JVM Collections", OOPSLA 2015), so two versions can be compared in time proportional to their
+// difference. The zero value is empty, and readers need no lock.
 type persistentMap[K trieKey, V any] struct {
 	root *trieNode[K, V]
 	size int
 }
 
-// editToken lets a writer modify in place the nodes that were created with it. A writer must switch to a new token after
-// each snapshot.
+// editToken lets a writer modify in place the nodes that were created with it. A writer must switch to a new token
+// after each snapshot.
 type editToken struct{ _ byte }
 
 // trieKey is a hashable key. All 64 bits of the hash are used, the low ones first.
@@ -104,7 +104,13 @@ func (n *trieNode[K, V]) editableCopy(e *editToken) *trieNode[K, V] {
 	if n.owner == e {
 		return n
 	}
-	return &trieNode[K, V]{e, n.entryBits, n.childBits, append([]trieEntry[K, V](nil), n.entries...), append([]*trieNode[K, V](nil), n.children...)}
+	return &trieNode[K, V]{
+		e,
+		n.entryBits,
+		n.childBits,
+		append([]trieEntry[K, V](nil), n.entries...),
+		append([]*trieNode[K, V](nil), n.children...),
+	}
 }
 
 func (n *trieNode[K, V]) setEntry(e *editToken, shift uint, h uint64, k K, v V) (*trieNode[K, V], bool) {
@@ -147,7 +153,8 @@ func (n *trieNode[K, V]) setEntry(e *editToken, shift uint, h uint64, k K, v V) 
 	return n, true
 }
 
-// deleteAt and insertAt are slices.Delete and slices.Insert for one element, at a fraction of their machine code for each type.
+// deleteAt and insertAt are slices.Delete and slices.Insert for one element, at a fraction of their machine code for
+// each type.
 //
 //go:noinline
 func deleteAt[E any](s []E, i int) []E {
@@ -194,7 +201,8 @@ func (n *trieNode[K, V]) deleteEntry(e *editToken, shift uint, h uint64, k K) *t
 	}
 	i := slotIndex(n.childBits, bit)
 	child := n.children[i].deleteEntry(e, shift+trieFanBits, h, k)
-	if len(child.children) == 0 && len(child.entries) == 1 { // one entry left: it moves up, so that equal maps have equal shapes
+	if len(child.children) == 0 && len(child.entries) == 1 {
+		// One entry left: it moves up, so that equal maps have equal shapes.
 		n.children = deleteAt(n.children, i)
 		n.childBits &^= bit
 		n.entries = insertAt(n.entries, slotIndex(n.entryBits, bit), child.entries[0])

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// A running pod counts with those fields of its manifest that could be read. No selector sees a label that was left out, so
-// such pods are reported.
+// A running pod counts with those fields of its manifest that could be read. No selector sees a label that was left
+// out, so such pods are reported.
 
 // unreadError joins the Unread fields of an object. It is nil if there are none.
 func unreadError(unread []string) error {
@@ -17,11 +17,14 @@ func unreadError(unread []string) error {
 	return errors.New(strings.Join(unread, "; "))
 }
 
-// countUnreadLabels counts p in or out if labels may be missing. Any fault in its metadata counts: "labels" may be misspelt.
+// countUnreadLabels counts p in or out if labels may be missing. Any fault in its metadata counts: "labels" may be
+// misspelt.
 func (c *coverage) countUnreadLabels(p *podInfo, by int) {
 	if by < 0 {
 		delete(c.unreadLabels, p)
-	} else if slices.ContainsFunc(p.pod.Unread, func(field string) bool { return strings.HasPrefix(field, "metadata.") }) {
+	} else if slices.ContainsFunc(p.pod.Unread, func(field string) bool {
+		return strings.HasPrefix(field, "metadata.")
+	}) {
 		if c.unreadLabels == nil {
 			c.unreadLabels = map[*podInfo]struct{}{}
 		}

@@ -13,7 +13,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// validator adds phases to validation.FieldErrors: once a phase has rejected a field, later phases stay silent about it.
+// validator adds phases to validation.FieldErrors: once a phase has rejected a field, later phases stay silent about
+// it.
 type validator struct {
 	validation.FieldErrors
 	legacy  bool // parse CIDRs as DecodeOld describes
@@ -33,8 +34,8 @@ func (f *validator) addFault(path, format string, args ...any) {
 	}
 }
 
-// isUnreadable reports whether an earlier phase rejected the value at path or a part of it, so that the decoded value is
-// unreliable.
+// isUnreadable reports whether an earlier phase rejected the value at path or a part of it, so that the decoded value
+// is unreliable.
 func (f *validator) isUnreadable(path string) bool {
 	return slices.ContainsFunc(f.Faults[:f.earlier], func(o manifest.Fault) bool { return isWithinPath(o.Path, path) })
 }

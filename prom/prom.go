@@ -13,9 +13,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Collector returns a collector for a part's Stats. name is the prefix of the metric names ("raftstore"). stats returns a
-// struct or a pointer to one; it is called once per scrape, from any goroutine. To tell several parts of one kind apart, add
-// labels with [prometheus.WrapRegistererWith].
+// Collector returns a collector for a part's Stats. name is the prefix of the metric names ("raftstore"). stats returns
+// a struct or a pointer to one; it is called once per scrape, from any goroutine. To tell several parts of one kind
+// apart, add labels with [prometheus.WrapRegistererWith].
 //
 // An unusable name or type makes Register fail, with an error that says why.
 func Collector[S any](name string, stats func() S) prometheus.Collector {
@@ -110,13 +110,14 @@ type planner struct {
 
 var positions = []string{"Revision", "Version", "Term", "Index", "Oldest", "First", "Last", "Applied", "Commit"}
 
-// planFields plans a struct's fields under a prefix, with labels from the maps that it is in. outerTag is that of the field
-// that holds the struct.
+// planFields plans a struct's fields under a prefix, with labels from the maps that it is in. outerTag is that of the
+// field that holds the struct.
 func (p *planner) planFields(t reflect.Type, prefix string, outerTag, labels []string, depth int) []step {
 	var plan []step
 	for f := range t.Fields() {
 		tag := strings.Split(f.Tag.Get("prom"), ",")
-		if !f.IsExported() || slices.Contains(tag, "-") || slices.Contains(outerTag, "omit="+f.Name) || depth > maxDepth {
+		if !f.IsExported() || slices.Contains(tag, "-") || slices.Contains(outerTag, "omit="+f.Name) ||
+			depth > maxDepth {
 			continue
 		}
 		name := prefix + snakeCase(f.Name)
@@ -252,7 +253,8 @@ func (s *scrape) collectStruct(plan []step, v reflect.Value, labels []string) {
 				with := append(slices.Clip(labels), labelValue(iter.Key()))
 				if elem := dereference(iter.Value()); !elem.IsValid() {
 					continue
-				} else if len(st.inner) == 1 && st.inner[0].kind == kindNumber && (elem.Kind() != reflect.Struct || elem.Type() == timeType) {
+				} else if len(st.inner) == 1 && st.inner[0].kind == kindNumber &&
+					(elem.Kind() != reflect.Struct || elem.Type() == timeType) {
 					s.collectNumber(st.inner[0], elem, with)
 				} else {
 					s.collectStruct(st.inner, elem, with)

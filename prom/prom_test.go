@@ -72,12 +72,29 @@ type Base struct{ Uptime time.Duration }
 func sample() stats {
 	d := 1500 * time.Millisecond
 	s := stats{
-		Base: Base{time.Minute}, Leader: "n1\xff", Mode: 1, Revision: 7, Keys: -3, Applied: 5, Entries: 1 << 40, UDP: 1, TCP: 2, TCPConns: 3, NXDomain: 4,
-		Synced: true, Load: 0.25, Lag: d, Started: time.Unix(1000, 5e8), Queue: 9, Steps: 11, Secret: 1,
-		Peers:   map[string]peer{"a": {Alive: true, Packets: 1}, "b": {}},
-		Answers: map[int]uint64{200: 4, 404: 1},
-		Delays:  map[string]*time.Duration{"x": &d, "y": nil},
-		Extra:   &struct{ N int }{6}, hidden: 1,
+		Base:     Base{time.Minute},
+		Leader:   "n1\xff",
+		Mode:     1,
+		Revision: 7,
+		Keys:     -3,
+		Applied:  5,
+		Entries:  1 << 40,
+		UDP:      1,
+		TCP:      2,
+		TCPConns: 3,
+		NXDomain: 4,
+		Synced:   true,
+		Load:     0.25,
+		Lag:      d,
+		Started:  time.Unix(1000, 5e8),
+		Queue:    9,
+		Steps:    11,
+		Secret:   1,
+		Peers:    map[string]peer{"a": {Alive: true, Packets: 1}, "b": {}},
+		Answers:  map[int]uint64{200: 4, 404: 1},
+		Delays:   map[string]*time.Duration{"x": &d, "y": nil},
+		Extra:    &struct{ N int }{6},
+		hidden:   1,
 	}
 	s.Log.Bytes, s.Log.Batches = 12, 13
 	s.base.Uptime = time.Hour
@@ -135,7 +152,8 @@ func lines(t *testing.T, r prometheus.Gatherer) []string {
 			if len(labels) > 0 {
 				series += "{" + strings.Join(labels, ",") + "}"
 			}
-			out = append(out, fmt.Sprintf("%s %s %v", series, strings.ToLower(f.GetType().String()), m.GetGauge().GetValue()+m.GetCounter().GetValue()))
+			out = append(out, fmt.Sprintf("%s %s %v",
+				series, strings.ToLower(f.GetType().String()), m.GetGauge().GetValue()+m.GetCounter().GetValue()))
 		}
 	}
 	slices.Sort(out)
@@ -172,7 +190,8 @@ func TestOmit(t *testing.T) {
 	r := prometheus.NewPedanticRegistry()
 	r.MustRegister(prom.Collector("part", func() outer { return outer{&p, p, map[string]peer{"a": p}} }))
 	wanted := []string{
-		`part_info{other_name="a"} gauge 1`, "part_other_alive gauge 1", `part_peers_alive{peer="a"} gauge 1`, "part_self_packets_total counter 3",
+		`part_info{other_name="a"} gauge 1`, "part_other_alive gauge 1", `part_peers_alive{peer="a"} gauge 1`,
+		"part_self_packets_total counter 3",
 	}
 	if got := lines(t, r); !slices.Equal(got, wanted) {
 		t.Errorf("got %q, want %q", got, wanted)
@@ -197,7 +216,8 @@ func TestPointer(t *testing.T) {
 func TestSeveralParts(t *testing.T) {
 	r := prometheus.NewPedanticRegistry()
 	for _, n := range []string{"a", "b"} {
-		if err := prometheus.WrapRegistererWith(prometheus.Labels{"node": n}, r).Register(prom.Collector("part", sample)); err != nil {
+		err := prometheus.WrapRegistererWith(prometheus.Labels{"node": n}, r).Register(prom.Collector("part", sample))
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -275,7 +295,9 @@ func Example() {
 		Lag      time.Duration
 		Leader   string
 	}
-	c := prom.Collector("store", func() Stats { return Stats{Keys: 3, Revision: 8, Writes: 5, Lag: 250 * time.Millisecond, Leader: "n2"} })
+	c := prom.Collector("store", func() Stats {
+		return Stats{Keys: 3, Revision: 8, Writes: 5, Lag: 250 * time.Millisecond, Leader: "n2"}
+	})
 	r := prometheus.NewRegistry()
 	r.MustRegister(c)
 	families, err := r.Gather()

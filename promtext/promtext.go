@@ -1,5 +1,6 @@
-// Package promtext writes the Stats of any part in Prometheus' text format, for a program that serves its metrics without linking
-// Prometheus' client. Names, types and tags are those of package prom; a test in prom/integration compares the two.
+// Package promtext writes the Stats of any part in Prometheus' text format, for a program that serves its metrics
+// without linking Prometheus' client. Names, types and tags are those of package prom; a test in prom/integration
+// compares the two.
 package promtext
 
 import (
@@ -17,8 +18,9 @@ import (
 // ContentType is the media type of what [Encode] returns.
 const ContentType = "text/plain; version=0.0.4; charset=utf-8"
 
-// Encode returns a metric for each field of stats, which is a struct or a pointer to one; for anything else it returns nil. Each name
-// begins with prefix, which must be valid as a metric's name, and "_". A field that leads back to its own struct's type is left out.
+// Encode returns a metric for each field of stats, which is a struct or a pointer to one; for anything else it returns
+// nil. Each name begins with prefix, which must be valid as a metric's name, and "_". A field that leads back to its
+// own struct's type is left out.
 func Encode(prefix string, stats any) []byte {
 	v := reflect.Indirect(reflect.ValueOf(stats))
 	if v.Kind() != reflect.Struct {
@@ -64,7 +66,12 @@ func (e *metricsEncoder) addFields(t reflect.Type, v reflect.Value, outer metric
 	e.enclosing = append(e.enclosing, t)
 	defer func() { e.enclosing = e.enclosing[:len(e.enclosing)-1] }()
 	for f := range t.Fields() {
-		field := metricField{name: outer.name, goName: f.Name, tag: strings.Split(f.Tag.Get("prom"), ","), labels: outer.labels}
+		field := metricField{
+			name:   outer.name,
+			goName: f.Name,
+			tag:    strings.Split(f.Tag.Get("prom"), ","),
+			labels: outer.labels,
+		}
 		if !f.IsExported() || slices.Contains(field.tag, "-") || slices.Contains(outer.tag, "omit="+f.Name) {
 			continue
 		}
@@ -87,7 +94,8 @@ func (e *metricsEncoder) addValue(t reflect.Type, v reflect.Value, f metricField
 		}
 	}
 	zero := reflect.Zero(t)
-	isEnum := (zero.CanInt() || zero.CanUint()) && t.Implements(reflect.TypeFor[fmt.Stringer]()) && t != reflect.TypeFor[time.Duration]()
+	isEnum := (zero.CanInt() || zero.CanUint()) && t.Implements(reflect.TypeFor[fmt.Stringer]()) &&
+		t != reflect.TypeFor[time.Duration]()
 	switch {
 	case t.Kind() == reflect.String || isEnum:
 		if len(f.labels) == 0 {
@@ -127,7 +135,9 @@ func (e *metricsEncoder) addNumber(v reflect.Value, f metricField) {
 		f.name, number = f.name+"_seconds", time.Duration(v.Int()).Seconds()
 	case v.CanUint():
 		number = float64(v.Uint())
-		isCounter = !slices.ContainsFunc(positionSuffixes, func(s string) bool { return strings.HasSuffix(f.goName, s) })
+		isCounter = !slices.ContainsFunc(positionSuffixes, func(s string) bool {
+			return strings.HasSuffix(f.goName, s)
+		})
 	case v.CanInt():
 		number = float64(v.Int())
 	case v.CanFloat():

@@ -34,7 +34,8 @@ func TestEncodeTakesAnyValue(t *testing.T) {
 	}
 	ring := &chain{Length: 1}
 	ring.Next = ring
-	if got := string(promtext.Encode("app", ring)); !strings.Contains(got, "app_length 1\n") || strings.Contains(got, "next") {
+	got := string(promtext.Encode("app", ring))
+	if !strings.Contains(got, "app_length 1\n") || strings.Contains(got, "next") {
 		t.Errorf("a ring gives %s", got)
 	}
 }

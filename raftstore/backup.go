@@ -25,20 +25,31 @@ type BackupInfo struct {
 }
 
 func newBackupInfo(m snapshots.BackupMeta) BackupInfo {
-	return BackupInfo{m.Cluster, datadir.ClusterID(m.ClusterID).String(), m.Node, m.Revision, int(m.Keys), time.Unix(0, m.Time)}
+	return BackupInfo{
+		m.Cluster,
+		datadir.ClusterID(m.ClusterID).String(),
+		m.Node,
+		m.Revision,
+		int(m.Keys),
+		time.Unix(0, m.Time),
+	}
 }
 
 // Backup streams the keys, history and leases at one revision to w, with checksums, while the store keeps running. The
-// backup includes every write acknowledged before the call. Errors: those of [Store.Get] and of w; the output is then not a
-// valid backup.
+// backup includes every write acknowledged before the call. Errors: those of [Store.Get] and of w; the output is then
+// not a valid backup.
 func (s *Store) Backup(ctx context.Context, w io.Writer) (BackupInfo, error) {
 	v, err := s.reads.linearizableView(ctx)
 	if err != nil {
 		return BackupInfo{}, err
 	}
 	m := snapshots.BackupMeta{
-		Cluster: s.node.cfg.Cluster, ClusterID: s.node.dir.Identity.Get().Cluster, Node: s.node.cfg.Name, Revision: v.Rev, Keys: uint64(v.Keys),
-		Time: time.Now().UnixNano(),
+		Cluster:   s.node.cfg.Cluster,
+		ClusterID: s.node.dir.Identity.Get().Cluster,
+		Node:      s.node.cfg.Name,
+		Revision:  v.Rev,
+		Keys:      uint64(v.Keys),
+		Time:      time.Now().UnixNano(),
 	}
 	f := v.Freeze()
 	defer f.Release()
@@ -48,8 +59,8 @@ func (s *Store) Backup(ctx context.Context, w io.Writer) (BackupInfo, error) {
 	return newBackupInfo(m), err
 }
 
-// VerifyBackup reads and checks a whole backup. Errors: *wal.CorruptError if it is damaged or truncated, ErrVersion if a
-// later version wrote it, and those of r.
+// VerifyBackup reads and checks a whole backup. Errors: *wal.CorruptError if it is damaged or truncated, ErrVersion if
+// a later version wrote it, and those of r.
 func VerifyBackup(r io.Reader) (BackupInfo, error) {
 	info, _, err := readBackup(r)
 	return info, err
@@ -66,32 +77,34 @@ func readBackup(r io.Reader) (BackupInfo, *mvcc.State, error) {
 	return newBackupInfo(m), st, nil
 }
 
-// Restore initializes Config.Dir, which must be empty or missing, as the first node of a new cluster with the contents of a
-// backup. Then [Open] the node and let the others join with empty directories. The whole backup is verified before anything
-// is written. The cluster gets a new ID, leases restart with their full TTL, and operations that were in flight are dropped.
-// Restore uses the fields Name, Dir, Cluster, Listen, Advertise, FS and Logger.
+// Restore initializes Config.Dir, which must be empty or missing, as the first node of a new cluster with the contents
+// of a backup. Then [Open] the node and let the others join with empty directories. The whole backup is verified before
+// anything is written. The cluster gets a new ID, leases restart with their full TTL, and operations that were in
+// flight are dropped. Restore uses the fields Name, Dir, Cluster, Listen, Advertise, FS and Logger.
 //
-// Errors: those of [VerifyBackup], those of [Open] for the Config and the directory, and *clusterparts.FieldError if the
-// directory is not empty. After an interrupted Restore, Open fails with ErrRecovering; remove the directory and start again.
+// Errors: those of [VerifyBackup], those of [Open] for the Config and the directory, and *clusterparts.FieldError if
+// the directory is not empty. After an interrupted Restore, Open fails with ErrRecovering; remove the directory and
+// start again.
 //
-// The store goes on at the backup's revision, so it gives out revisions and lock tokens a second time. If anything outside the store
-// remembers those, use [RestoreWith].
+// The store goes on at the backup's revision, so it gives out revisions and lock tokens a second time. If anything
+// outside the store remembers those, use [RestoreWith].
 func Restore(cfg Config, r io.Reader) (BackupInfo, error) {
 	return RestoreWith(cfg, r, RestoreOptions{})
 }
 
 // RestoreOptions are the options of [RestoreWith].
 type RestoreOptions struct {
-	// AdvanceRevision starts the store far above every revision that the old cluster can have reached, and compacts all before. The
-	// keys keep their revisions. A watch that resumes at an old revision then gets a [CompactedError] instead of silence, and new
-	// lock tokens are above all old ones.
+	// AdvanceRevision starts the store far above every revision that the old cluster can have reached, and compacts all
+	// before. The keys keep their revisions. A watch that resumes at an old revision then gets a [CompactedError]
+	// instead of silence, and new lock tokens are above all old ones.
 	//
-	// The new revision is the time in microseconds since 1970, so it is also above those of an earlier restore, of any backup. If the
-	// clock is behind the backup's revision, it is that revision plus a billion.
+	// The new revision is the time in microseconds since 1970, so it is also above those of an earlier restore, of any
+	// backup. If the clock is behind the backup's revision, it is that revision plus a billion.
 	AdvanceRevision bool
 }
 
-// advancePastLostRevisions implements [RestoreOptions.AdvanceRevision]. No store writes a million revisions a second for long.
+// advancePastLostRevisions implements [RestoreOptions.AdvanceRevision]. No store writes a million revisions a second
+// for long.
 func advancePastLostRevisions(st *mvcc.State) {
 	rev, clock := st.View().Rev, uint64(max(time.Now().UnixMicro(), 0))
 	if clock <= rev {

@@ -29,8 +29,8 @@ func allKeyValues(t *testing.T, ctx context.Context, s *raftstore.Store, at raft
 	return out
 }
 
-// A backup taken during writes has one revision and its history. The restored cluster has a new ID, accepts new nodes, and
-// gives leases their full TTL.
+// A backup taken during writes has one revision and its history. The restored cluster has a new ID, accepts new nodes,
+// and gives leases their full TTL.
 func TestBackupRestore(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 3)
@@ -62,7 +62,8 @@ func TestBackupRestore(t *testing.T) {
 		info, err := s.Backup(ctx, &b)
 		close(stop)
 		<-done
-		if err != nil || info.Revision < before || info.Node != s.Stats().Name || info.ID != s.Stats().Cluster || info.Keys != 30 || time.Since(info.Time) > time.Minute {
+		if err != nil || info.Revision < before || info.Node != s.Stats().Name || info.ID != s.Stats().Cluster ||
+			info.Keys != 30 || time.Since(info.Time) > time.Minute {
 			t.Fatalf("%+v, %v", info, err)
 		}
 		want := allKeyValues(t, ctx, s, info.Revision)
@@ -79,7 +80,8 @@ func TestBackupRestore(t *testing.T) {
 		if got, err := raftstore.Restore(cfg, bytes.NewReader(b.Bytes())); err != nil || !reflect.DeepEqual(got, info) {
 			t.Fatalf("restored: %+v, %v", got, err)
 		}
-		if _, err := raftstore.Restore(cfg, bytes.NewReader(b.Bytes())); !slices.Equal(fieldErrorPaths(err), []string{"Dir"}) {
+		if _, err := raftstore.Restore(cfg, bytes.NewReader(b.Bytes())); !slices.Equal(fieldErrorPaths(err),
+			[]string{"Dir"}) {
 			t.Errorf("restoring on top of a store: %v", err)
 		}
 		for _, n := range []string{"n1", "n0", "n2"} {
@@ -183,7 +185,8 @@ func TestRestoreRefuses(t *testing.T) {
 		cfg.FS = d.Crash(nil)
 		if s, err := raftstore.Open(cfg); err == nil {
 			// The restore had either not begun or already finished.
-			if st := s.Stats(); (st.Peers != 0 || st.Cluster != "" || st.Keys != 0) && (st.Voters != 1 || st.Keys != 20) {
+			st := s.Stats()
+			if (st.Peers != 0 || st.Cluster != "" || st.Keys != 0) && (st.Voters != 1 || st.Keys != 20) {
 				t.Errorf("after %d writes a store opens: %+v", n, st)
 			}
 			s.Close()

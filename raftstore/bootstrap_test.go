@@ -196,7 +196,9 @@ func TestWaiting(t *testing.T) {
 		}
 		short, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		if err := c.Node(a).WaitReady(short); !errors.Is(err, raftstore.ErrNoLeader) || !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "expects 3") {
+		err := c.Node(a).WaitReady(short)
+		if !errors.Is(err, raftstore.ErrNoLeader) || !errors.Is(err, context.DeadlineExceeded) ||
+			!strings.Contains(err.Error(), "expects 3") {
 			t.Error(err)
 		}
 		lone := c.Add(nil)

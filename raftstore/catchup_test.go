@@ -35,7 +35,8 @@ func TestSnapshotOverConflictingLog(t *testing.T) {
 			next, third := c.Leader(), c.Follower()
 			raftstore.SnapshotAndEmptyLog(t, next)
 			raftstore.SnapshotAndEmptyLog(t, third)
-			if err := next.TransferLeadership(ctx, third.Stats().Name); err != nil { // third has no old request to retry
+			if err := next.TransferLeadership(ctx, third.Stats().Name); err != nil {
+				// third has no old request to retry.
 				t.Fatal(err)
 			}
 			mustPut(t, ctx, third, "k", "2")
@@ -53,8 +54,11 @@ func TestSnapshotOverConflictingLog(t *testing.T) {
 	}
 }
 
-// singleNodeWithSnapshot returns a cluster of one node that has "k" and size further bytes in a snapshot, and an empty log.
-func singleNodeWithSnapshot(t *testing.T, ctx context.Context, size int, opts ...raftstoretest.Option) (*raftstoretest.Cluster, *raftstore.Store) {
+// singleNodeWithSnapshot returns a cluster of one node that has "k" and size further bytes in a snapshot, and an empty
+// log.
+func singleNodeWithSnapshot(
+	t *testing.T, ctx context.Context, size int, opts ...raftstoretest.Option,
+) (*raftstoretest.Cluster, *raftstore.Store) {
 	c := raftstoretest.New(t, 1, opts...)
 	lead := c.Leader()
 	mustPut(t, ctx, lead, "fill", strings.Repeat("x", size))
@@ -109,7 +113,9 @@ func (c slowConn) Write(b []byte) (int, error) {
 
 func TestCatchUpOverSlowLink(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
-		c, lead := singleNodeWithSnapshot(t, ctx, 500<<10, raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.Network = slowNetwork{cfg.Network} }))
+		c, lead := singleNodeWithSnapshot(t, ctx, 500<<10, raftstoretest.Configure(func(cfg *raftstore.Config) {
+			cfg.Network = slowNetwork{cfg.Network}
+		}))
 		mustPut(t, ctx, lead, "large entry", strings.Repeat("x", 500<<10))
 		wantValue(t, timeoutContext(t, 20*time.Second), addReadReplica(c), "k", "1")
 	})
@@ -120,7 +126,9 @@ func TestLateSnapshotDropsNoEntries(t *testing.T) {
 		c, lead := singleNodeWithSnapshot(t, ctx, 100<<10)
 		s := addReadReplica(c)
 		mustPut(t, ctx, s, "k", "2")
-		ok, err := raftstore.SendSnapshot(lead, s, func(_ *raft.InstallSnapshotRequest, data io.Reader) io.Reader { return data })
+		ok, err := raftstore.SendSnapshot(lead, s, func(_ *raft.InstallSnapshotRequest, data io.Reader) io.Reader {
+			return data
+		})
 		if n := s.Stats().Restored; !ok || err != nil || n != 1 {
 			t.Fatalf("accepted %v, %v; %d snapshots", ok, err, n)
 		}

@@ -182,7 +182,12 @@ func (c *clientCall) serveStatus(ctx context.Context) []byte {
 	n := c.store.node
 	_, err := c.store.reads.linearizableView(ctx)
 	leader, _ := n.Leader()
-	status := rpc.ServerStatus{IsReady: err == nil, Cluster: n.dir.Identity.Get().Cluster, Leader: leader.Name(), TicketsSince: c.ticketsSince()}
+	status := rpc.ServerStatus{
+		IsReady:      err == nil,
+		Cluster:      n.dir.Identity.Get().Cluster,
+		Leader:       leader.Name(),
+		TicketsSince: c.ticketsSince(),
+	}
 	if c.guest != nil {
 		return (&rpc.ServerStatus{IsReady: status.IsReady, Cluster: status.Cluster}).AppendTo(nil)
 	}
@@ -291,8 +296,8 @@ func (c *clientCall) serveQuery(ctx context.Context) error {
 	return err
 }
 
-// sendKeys writes the beginning of a Page or an OpResult. It sends as it copies, since a small request can ask for gigabytes. After
-// that the call cannot fail any more: the reply has begun with "no error".
+// sendKeys writes the beginning of a Page or an OpResult. It sends as it copies, since a small request can ask for
+// gigabytes. After that the call cannot fail any more: the reply has begun with "no error".
 func (c *clientCall) sendKeys(result mvcc.QueryResult, keysOnly bool) {
 	wireNumber(&c.reply, new(len(result.Read)))
 	for _, v := range result.Read {

@@ -5,8 +5,9 @@ import (
 	"fmt"
 )
 
-// checkBeforeCall applies OpenOptions.CheckClients to a call that begins. A replica that lags, as each does after a restart, would
-// permit too much, so it catches up first. Calls that work without a leader cannot; those that read keys check again once they have read.
+// checkBeforeCall applies OpenOptions.CheckClients to a call that begins. A replica that lags, as each does after a
+// restart, would permit too much, so it catches up first. Calls that work without a leader cannot; those that read keys
+// check again once they have read.
 func (c *clientCall) checkBeforeCall(ctx context.Context) error {
 	if c.guest != nil {
 		return c.admitGuestCall()
@@ -16,7 +17,8 @@ func (c *clientCall) checkBeforeCall(ctx context.Context) error {
 	}
 	err := c.checkByReplica(ctx)
 	switch c.Kind {
-	case callGet, callRange, callQuery, callCount, callRevision, callHistory, callHistoryInOpOrder, callHash, callPeers, callStats:
+	case callGet, callRange, callQuery, callCount, callRevision, callHistory, callHistoryInOpOrder, callHash, callPeers,
+		callStats:
 		return err
 	}
 	if err == nil {
@@ -42,5 +44,6 @@ func (c *clientCall) checkByReplica(ctx context.Context) error {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	}
-	return fmt.Errorf("%w: %s", ErrDenied, err.Error()) // not wrapped: a client would take ErrNotFound for its call's outcome
+	// Not wrapped: a client would take ErrNotFound for its call's outcome.
+	return fmt.Errorf("%w: %s", ErrDenied, err.Error())
 }

@@ -10,8 +10,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/watch"
 )
 
-// The calls of clients: arguments, and after the arrow the last message of the reply, which begins with an error (clientwire_errors.go).
-// The numbers are part of the wire protocol. A node refuses a number that it does not know, so a changed call gets a new one.
+// The calls of clients: arguments, and after the arrow the last message of the reply, which begins with an error
+// (clientwire_errors.go). The numbers are part of the wire protocol. A node refuses a number that it does not know, so
+// a changed call gets a new one.
 const (
 	callGet            = 1              // read, key, keysOnly → revision read, KV
 	callRange          = 2              // read, Range → revision read, KVs; earlier messages have the same
@@ -37,7 +38,8 @@ const (
 	callForget         = 22             // 0, name
 	callTransfer       = 23             // 0, name
 
-	callOnce             = 24 // ticket, and the number and arguments of a write → its reply; with errStaleTicket, a log index
+	// ticket, and the number and arguments of a write → its reply; with errStaleTicket, a log index.
+	callOnce             = 24
 	callHistoryInOpOrder = 25 // as callHistory
 	callAdvance          = 26 // revision, ""
 )

@@ -18,7 +18,8 @@ var (
 
 // wireSentinels are sent as bits, by their index. Add new ones at the end.
 var wireSentinels = [...]error{
-	errElsewhere, ErrUnknownOutcome, ErrConflict, ErrNotFound, ErrNoLease, ErrLeaseTaken, ErrLost, ErrHeld, ErrTooLarge, ErrQuota,
+	errElsewhere, ErrUnknownOutcome, ErrConflict, ErrNotFound, ErrNoLease, ErrLeaseTaken, ErrLost, ErrHeld, ErrTooLarge,
+	ErrQuota,
 	ErrDiskFull, ErrFuture, ErrNotLeader, ErrDenied, ErrNoMajority, ErrVersion, errStaleTicket, errResultLost,
 }
 
@@ -51,7 +52,12 @@ func (e *remoteError) Unwrap() (all []error) {
 	for _, typed := range [...]struct {
 		isSet bool
 		err   error
-	}{{e.notFound != nil, e.notFound}, {e.conflict != nil, e.conflict}, {e.compacted != nil, e.compacted}, {e.field != nil, e.field}} {
+	}{
+		{e.notFound != nil, e.notFound},
+		{e.conflict != nil, e.conflict},
+		{e.compacted != nil, e.compacted},
+		{e.field != nil, e.field},
+	} {
 		if typed.isSet {
 			all = append(all, typed.err)
 		}

@@ -43,8 +43,22 @@ func newWireSample() *wireSample {
 	kv, keys := KV{"k", []byte("v"), 1, 2, 3, -4}, Range{"p", "f", "t", 5, true, false}
 	s := &wireSample{
 		txn: Txn{
-			If:   []Cond{{"c", &keys, Version, Less, 6, []byte{}, true}},
-			Then: []Op{{PutKey, "o", &keys, &Query{keys, 7, 8, 9, 10, ByMod, Descending, true}, []byte("w"), 11, true, false, true, 12, nil}},
+			If: []Cond{{"c", &keys, Version, Less, 6, []byte{}, true}},
+			Then: []Op{
+				{
+					PutKey,
+					"o",
+					&keys,
+					&Query{keys, 7, 8, 9, 10, ByMod, Descending, true},
+					[]byte("w"),
+					11,
+					true,
+					false,
+					true,
+					12,
+					nil,
+				},
+			},
 			Else: []Op{{Kind: Nested, Txn: &Txn{}}},
 		},
 		result: TxnResult{true, 13, []OpResult{{[]KV{kv}, 14, true, &TxnResult{Results: []OpResult{}}}}},
@@ -98,7 +112,8 @@ func FuzzClientWire(f *testing.F) {
 			return
 		}
 		first.err = nil // it is not passed on
-		if err := second.transfer(readWire(first.transfer(&wire{}).out)).in.End(); err != nil || !reflect.DeepEqual(first, second) {
+		err := second.transfer(readWire(first.transfer(&wire{}).out)).in.End()
+		if err != nil || !reflect.DeepEqual(first, second) {
 			t.Errorf("%v: %+v became %+v", err, first, second)
 		}
 	})

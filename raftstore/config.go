@@ -15,96 +15,98 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
-// Config configures a node. Name and Dir are required. To form a cluster, set BootstrapExpect. To find peers, set Join or
-// call [Store.Discover].
+// Config configures a node. Name and Dir are required. To form a cluster, set BootstrapExpect. To find peers, set Join
+// or call [Store.Discover].
 type Config struct {
 	// Name is the node's name, unique in its cluster: 1 to 63 letters, digits, '-', '_' and '.'. Required. A node
 	// that joins while another with its name runs never votes: see [NoticeNameConflict].
 	Name string
-	// Dir is the node's data directory, which is created if it is missing. Required. A node that lost its directory rejoins
-	// under the same name as a new peer, and does not vote until it has caught up.
+	// Dir is the node's data directory, which is created if it is missing. Required. A node that lost its directory
+	// rejoins under the same name as a new peer, and does not vote until it has caught up.
 	Dir string
 
 	// Listen is the TCP address for all traffic between nodes, and for clients. Default "127.0.0.1:0".
 	Listen string
-	// Advertise is the address at which peers reach this node. Default: the bound address. Required if Listen is a wildcard.
-	// Port 0 stands for the bound port.
+	// Advertise is the address at which peers reach this node. Default: the bound address. Required if Listen is a
+	// wildcard. Port 0 stands for the bound port.
 	Advertise string
 	// Cluster is the cluster's name, at most 63 bytes. Nodes with different cluster names refuse each other. It cannot
 	// change after Dir was created.
 	Cluster string
 
-	// BootstrapExpect forms a cluster once this many nodes with the same setting have found each other. Set it on fewer than
-	// 2 × BootstrapExpect nodes, so that two clusters can never form. A node that already has data ignores it. A node that
-	// finds an existing cluster joins it, as do nodes beyond the expected number. If nodes expect different numbers they
-	// form no cluster, and report that in Stats.Waiting and the log.
+	// BootstrapExpect forms a cluster once this many nodes with the same setting have found each other. Set it on fewer
+	// than 2 × BootstrapExpect nodes, so that two clusters can never form. A node that already has data ignores it. A
+	// node that finds an existing cluster joins it, as do nodes beyond the expected number. If nodes expect different
+	// numbers they form no cluster, and report that in Stats.Waiting and the log.
 	//
-	// 1 forms a cluster immediately without contacting Join (and logs a warning if Join names other nodes), so do not use it
-	// on a node that should join. 0 to 9; default 0, which only joins.
+	// 1 forms a cluster immediately without contacting Join (and logs a warning if Join names other nodes), so do not
+	// use it on a node that should join. 0 to 9; default 0, which only joins.
 	BootstrapExpect int
-	// Join lists host:port addresses of any nodes of the cluster. [Store.Discover] adds more. A host name stands for all its
-	// addresses, and is looked up again while no leader is known. (With a custom Network, that takes a LookupHost method like
-	// net.Resolver's; without one the name is dialed as it is.)
+	// Join lists host:port addresses of any nodes of the cluster. [Store.Discover] adds more. A host name stands for
+	// all its addresses, and is looked up again while no leader is known. (With a custom Network, that takes a
+	// LookupHost method like net.Resolver's; without one the name is dialed as it is.)
 	Join []string
-	// Learner makes this node a read replica that never votes. It serves reads and forwards writes. Open fails if the node
-	// is already a voter. If Learner is cleared later, the node can become a voter.
+	// Learner makes this node a read replica that never votes. It serves reads and forwards writes. Open fails if the
+	// node is already a voter. If Learner is cleared later, the node can become a voter.
 	Learner bool
 
 	// Voters is the maximum number of voters. Further eligible nodes stand by as learners and replace voters that are
-	// removed. A cluster always starts with BootstrapExpect voters, but stays that large only if Voters allows it. 1, 3, 5,
-	// 7 or 9; default 5, or BootstrapExpect if that is larger. Use the same value on all nodes; otherwise the largest value
-	// among the voters applies.
+	// removed. A cluster always starts with BootstrapExpect voters, but stays that large only if Voters allows it. 1,
+	// 3, 5, 7 or 9; default 5, or BootstrapExpect if that is larger. Use the same value on all nodes; otherwise the
+	// largest value among the voters applies.
 	Voters int
-	// DeadAfter lets the leader remove a voter that has been unreachable for this long, provided that no discovery source
-	// (see [Peer]) reports it as up or returning, the others are a majority, and at least three voters remain. A removed
-	// node can return with its directory, as a learner at first.
+	// DeadAfter lets the leader remove a voter that has been unreachable for this long, provided that no discovery
+	// source (see [Peer]) reports it as up or returning, the others are a majority, and at least three voters remain. A
+	// removed node can return with its directory, as a learner at first.
 	//
-	// With the default, 0, a voter is removed only if it is Gone, forgotten ([Store.Forget]), or replaced by a node with the
-	// same name and a new directory. At least 1 min and 100 × HeartbeatTimeout. Use the same value on all nodes.
+	// With the default, 0, a voter is removed only if it is Gone, forgotten ([Store.Forget]), or replaced by a node
+	// with the same name and a new directory. At least 1 min and 100 × HeartbeatTimeout. Use the same value on all
+	// nodes.
 	DeadAfter time.Duration
 
-	// TLS enables mutual TLS 1.3 on all connections. Each side's certificate must be valid for both servers and clients (if
-	// it has an extended key usage), verify against RootCAs (on the server, ClientCAs if set), and have the node's name as
-	// its common name or one of its DNS names. ClientAuth, InsecureSkipVerify and addresses are ignored.
+	// TLS enables mutual TLS 1.3 on all connections. Each side's certificate must be valid for both servers and clients
+	// (if it has an extended key usage), verify against RootCAs (on the server, ClientCAs if set), and have the node's
+	// name as its common name or one of its DNS names. ClientAuth, InsecureSkipVerify and addresses are ignored.
 	//
-	// Set ServerName if all nodes share one certificate. It must then have that DNS name, and any node could impersonate
-	// another.
+	// Set ServerName if all nodes share one certificate. It must then have that DNS name, and any node could
+	// impersonate another.
 	//
-	// GetConfigForClient, if set, is called before each connection, including outbound ones (with a mostly empty argument).
-	// So certificates and authorities can be rotated while the node runs, as [LoadTLS] does. Open connections are not
-	// affected.
+	// GetConfigForClient, if set, is called before each connection, including outbound ones (with a mostly empty
+	// argument). So certificates and authorities can be rotated while the node runs, as [LoadTLS] does. Open
+	// connections are not affected.
 	//
-	// Default: plain TCP, which suits only loopback and fully trusted networks. Open logs a warning if the address is not
-	// loopback.
+	// Default: plain TCP, which suits only loopback and fully trusted networks. Open logs a warning if the address is
+	// not loopback.
 	TLS *tls.Config
-	// Permissions restricts which keys each node may write, and each client may read and write: see [Permissions]. It requires TLS without ServerName. Use the
-	// same value on all nodes; changing it takes a rolling restart. Default: every node may write everything.
+	// Permissions restricts which keys each node may write, and each client may read and write: see [Permissions]. It
+	// requires TLS without ServerName. Use the same value on all nodes; changing it takes a rolling restart. Default:
+	// every node may write everything.
 	Permissions Permissions
 	// Network is where the node listens and dials. Default: the operating system's.
 	Network clusterparts.Network
 	// FS is the file system that Dir is on. Default: the operating system's.
 	FS wal.FS
 
-	// HeartbeatTimeout is how long a follower waits for the leader before it starts an election. Other timeouts are derived
-	// from it. A machine on which nodes pause for longer, as for lack of CPU, keeps no leader: raise it there.
+	// HeartbeatTimeout is how long a follower waits for the leader before it starts an election. Other timeouts are
+	// derived from it. A machine on which nodes pause for longer, as for lack of CPU, keeps no leader: raise it there.
 	// 20 ms to 1 min, default 500 ms. Use the same value on all nodes.
 	HeartbeatTimeout time.Duration
-	// SnapshotBytes is the growth of the log after which a snapshot is taken and the log truncated. If half the size of the
-	// state is more, that applies instead. It determines how much log a restart replays, and how far a follower may lag
-	// before it needs a snapshot. 4 KiB to 1 TiB, default 64 MiB.
+	// SnapshotBytes is the growth of the log after which a snapshot is taken and the log truncated. If half the size of
+	// the state is more, that applies instead. It determines how much log a restart replays, and how far a follower may
+	// lag before it needs a snapshot. 4 KiB to 1 TiB, default 64 MiB.
 	SnapshotBytes int64
 
 	// Quota limits the store's size in bytes: live keys and values, and the history after the oldest revision, plus 128
 	// bytes per key and per change. Above it, puts fail with ErrQuota and all other operations still work. History is
 	// compacted before a put is refused, so deleting keys is enough to recover.
 	//
-	// The leader's value applies, so use the same on all nodes. It takes effect a few log entries after an election (see
-	// Stats.Quota), once all nodes run a version that supports it; puts right after a new store's WaitReady may not be
-	// checked. Up to 1 PiB; default 0, no limit.
+	// The leader's value applies, so use the same on all nodes. It takes effect a few log entries after an election
+	// (see Stats.Quota), once all nodes run a version that supports it; puts right after a new store's WaitReady may
+	// not be checked. Up to 1 PiB; default 0, no limit.
 	Quota int64
-	// HistoryBytes limits the retained history, counting 128 extra bytes per change, and the number of changes to one per
-	// KiB. The oldest history is compacted first, a little with each log entry. The leader's value applies. 64 KiB to 1 TiB,
-	// default 64 MiB.
+	// HistoryBytes limits the retained history, counting 128 extra bytes per change, and the number of changes to one
+	// per KiB. The oldest history is compacted first, a little with each log entry. The leader's value applies. 64 KiB
+	// to 1 TiB, default 64 MiB.
 	HistoryBytes int64
 
 	// Logger receives messages for operators, with the node's name in the attribute "node". Default: no logging.
@@ -165,7 +167,8 @@ func (c *Config) setDefaults() error {
 		faults.Add("Permissions", "need TLS, with a certificate for each node's name")
 	}
 	if !c.Permissions.compileRules().CanWriteAll(c.Name) && !c.Learner {
-		faults.Add("Learner", `is required, as Permissions does not let this node write everything; a voter needs Write [""]`)
+		faults.Add("Learner",
+			`is required, as Permissions does not let this node write everything; a voter needs Write [""]`)
 	}
 	if !c.Permissions.compileRules().MayBeNode([]string{c.Name}) {
 		faults.Add("Name", "is ClientOnly in Permissions")

@@ -107,7 +107,9 @@ func TestConsistencyCheck(t *testing.T) {
 		case <-time.After(time.Minute):
 			t.Fatal("it was not found out")
 		}
-		if err := s.Err(); !errors.Is(err, raftstore.ErrCorrupt) || !errors.Is(err, raftstore.ErrStorage) || !strings.Contains(err.Error(), bad) {
+		err := s.Err()
+		if !errors.Is(err, raftstore.ErrCorrupt) || !errors.Is(err, raftstore.ErrStorage) ||
+			!strings.Contains(err.Error(), bad) {
 			t.Errorf("stopped with %v", err)
 		}
 		mustPut(t, ctx, c.Leader(), "precious", "still taken")

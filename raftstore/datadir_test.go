@@ -44,7 +44,8 @@ func TestDirectoryGone(t *testing.T) {
 				case <-time.After(20 * time.Second):
 					t.Fatal("it goes on without a directory")
 				}
-				if err := s.Err(); !errors.Is(err, raftstore.ErrStorage) || !strings.Contains(err.Error(), "while in use") {
+				err := s.Err()
+				if !errors.Is(err, raftstore.ErrStorage) || !strings.Contains(err.Error(), "while in use") {
 					t.Error(err)
 				}
 			})
@@ -58,7 +59,13 @@ func openOnRealDisk(t *testing.T, dir string) *raftstore.Store {
 	network := memnet.New(memnet.Config{})
 	t.Cleanup(func() { network.Close() })
 	host := network.Host("a")
-	return openStore(t, raftstore.Config{Name: "a", Dir: dir, BootstrapExpect: 1, Network: host, Listen: host.Addr().String() + ":7000"})
+	return openStore(t, raftstore.Config{
+		Name:            "a",
+		Dir:             dir,
+		BootstrapExpect: 1,
+		Network:         host,
+		Listen:          host.Addr().String() + ":7000",
+	})
 }
 
 // An identity file from a later version is refused, and the error has its number.
@@ -102,16 +109,19 @@ func TestCorruptSnapshot(t *testing.T) {
 		}
 	}
 	var rot *wal.CorruptError
-	if _, err := raftstore.Open(raftstore.Config{Name: "a", Dir: dir}); !errors.Is(err, raftstore.ErrStorage) || !errors.As(err, &rot) {
+	_, err := raftstore.Open(raftstore.Config{Name: "a", Dir: dir})
+	if !errors.Is(err, raftstore.ErrStorage) || !errors.As(err, &rot) {
 		t.Error(err)
 	}
 }
 
-// A node crashed after it received a snapshot and before it cleared its log. The stale log is dropped at restart, because
-// nothing could be appended to it.
+// A node crashed after it received a snapshot and before it cleared its log. The stale log is dropped at restart,
+// because nothing could be appended to it.
 func TestLogOlderThanSnapshot(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
-		c := raftstoretest.New(t, 3, raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.SnapshotBytes = 4 << 10 }))
+		c := raftstoretest.New(t, 3, raftstoretest.Configure(func(cfg *raftstore.Config) {
+			cfg.SnapshotBytes = 4 << 10
+		}))
 		victim := c.Follower()
 		name := victim.Stats().Name
 		n := 0

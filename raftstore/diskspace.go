@@ -14,8 +14,8 @@ import (
 // logHeadroom is reserved beyond the entries, for the terms, votes and truncations that Raft writes between them.
 const logHeadroom = 16 << 10
 
-// spaceGuard keeps a cluster's only voter running while its disk is full: Raft's append waits for space instead of failing,
-// and reads do not depend on it. One of several voters stops instead, so that the others take over.
+// spaceGuard keeps a cluster's only voter running while its disk is full: Raft's append waits for space instead of
+// failing, and reads do not depend on it. One of several voters stops instead, so that the others take over.
 type spaceGuard struct {
 	node     *raftNode
 	armed    atomic.Bool                   // node.raft is set
@@ -45,8 +45,8 @@ func (s *spaceShortage) hasBegun() bool {
 	}
 }
 
-// awaitLogSpace returns once the log has room for the entries, or with an error if the store stops first. It leaves faults
-// other than a full disk to the append.
+// awaitLogSpace returns once the log has room for the entries, or with an error if the store stops first. It leaves
+// faults other than a full disk to the append.
 func (g *spaceGuard) awaitLogSpace(entries []*raft.Log) error {
 	n := g.node
 	if !g.armed.Load() || !n.leadsAsOnlyVoter() {
@@ -97,7 +97,8 @@ func (n *raftNode) leadsAsOnlyVoter() bool {
 
 func isDiskFull(err error) bool {
 	const windowsDiskFull = syscall.Errno(112) // ERROR_DISK_FULL
-	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || runtime.GOOS == "windows" && errors.Is(err, windowsDiskFull)
+	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) ||
+		runtime.GOOS == "windows" && errors.Is(err, windowsDiskFull)
 }
 
 // spaceGuardedLog is the log as Raft sees it.

@@ -22,12 +22,14 @@ func TestOnlyVoterServesReadsWithFullDisk(t *testing.T) {
 			for err == nil {
 				_, err = s.Put(ctx, "much", make([]byte, 400<<10))
 			}
-			if !errors.Is(err, raftstore.ErrDiskFull) || !errors.Is(err, syscall.ENOSPC) || !errors.Is(err, raftstore.ErrUnknownOutcome) {
+			if !errors.Is(err, raftstore.ErrDiskFull) || !errors.Is(err, syscall.ENOSPC) ||
+				!errors.Is(err, raftstore.ErrUnknownOutcome) {
 				t.Fatalf("the put that met the full disk: %v", err)
 			}
 			time.Sleep(10 * time.Second)
 			wantValue(t, ctx, s, "k", "v")
-			if _, err := s.Delete(ctx, "k"); !errors.Is(err, raftstore.ErrDiskFull) || errors.Is(err, raftstore.ErrUnknownOutcome) || !s.Stats().DiskFull {
+			if _, err := s.Delete(ctx, "k"); !errors.Is(err, raftstore.ErrDiskFull) ||
+				errors.Is(err, raftstore.ErrUnknownOutcome) || !s.Stats().DiskFull {
 				t.Fatalf("a later write: %v, %+v", err, s.Stats())
 			}
 			if restart {

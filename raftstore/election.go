@@ -29,9 +29,9 @@ type Leader struct {
 	Value []byte // set by [Store.Campaign] or [Held.Proclaim]
 }
 
-// Observe yields the leader of the named election: first from a linearizable read, then whenever the leader or its value
-// changes in the local replica. Brief intermediate states may be skipped, but never the latest. The zero Leader means that
-// there is none. Tokens never decrease. The last pair is an error: ctx's, or one of [Store.Watch].
+// Observe yields the leader of the named election: first from a linearizable read, then whenever the leader or its
+// value changes in the local replica. Brief intermediate states may be skipped, but never the latest. The zero Leader
+// means that there is none. Tokens never decrease. The last pair is an error: ctx's, or one of [Store.Watch].
 func (s *Store) Observe(ctx context.Context, name string) iter.Seq2[Leader, error] {
 	return observeLeader(ctx, s, name)
 }
@@ -43,23 +43,29 @@ func observeLeader(ctx context.Context, s host, name string) iter.Seq2[Leader, e
 			return
 		}
 		place := func(kv KV) (lease int64, token uint64, value []byte) { return int64(kv.Lease), kv.Create, kv.Value }
-		lock.Observe(name, s.Watch(ctx, Range{Prefix: lock.Prefix(name)}), place, func(token uint64, value []byte, err error) bool {
-			return yield(Leader{token, value}, err)
-		})
+		lock.Observe(name, s.Watch(ctx, Range{Prefix: lock.Prefix(name)}), place,
+			func(token uint64, value []byte, err error) bool {
+				return yield(Leader{token, value}, err)
+			})
 	}
 }
 
-// Lead campaigns and runs f while the caller leads, with a context that ends when leadership does. After losing leadership
-// it campaigns again. If f returns on its own, Lead resigns and returns f's error. When ctx ends, Lead waits for f and
-// returns nil.
+// Lead campaigns and runs f while the caller leads, with a context that ends when leadership does. After losing
+// leadership it campaigns again. If f returns on its own, Lead resigns and returns f's error. When ctx ends, Lead waits
+// for f and returns nil.
 //
-// Lead returns permanent errors: *clusterparts.FieldError, ErrTooLarge, ErrDenied and, for a client, ErrCluster. It retries after all
-// others, including ErrQuota, and logs a warning, which is not repeated until the error changes or the caller has led.
-func (s *Store) Lead(ctx context.Context, name string, value []byte, f func(context.Context, *Held) error, opts ...HoldOption) error {
+// Lead returns permanent errors: *clusterparts.FieldError, ErrTooLarge, ErrDenied and, for a client, ErrCluster. It
+// retries after all others, including ErrQuota, and logs a warning, which is not repeated until the error changes or
+// the caller has led.
+func (s *Store) Lead(
+	ctx context.Context, name string, value []byte, f func(context.Context, *Held) error, opts ...HoldOption,
+) error {
 	return leadUntilDone(ctx, s, name, value, f, opts)
 }
 
-func leadUntilDone(ctx context.Context, s host, name string, value []byte, f func(context.Context, *Held) error, opts []HoldOption) error {
+func leadUntilDone(
+	ctx context.Context, s host, name string, value []byte, f func(context.Context, *Held) error, opts []HoldOption,
+) error {
 	life := s.lifecycle()
 	if f == nil {
 		return argumentError("Lead", "f", "is nil")
@@ -78,7 +84,8 @@ func leadUntilDone(ctx context.Context, s host, name string, value []byte, f fun
 		case life.isStopping():
 			return life.stopReason()
 		case led && h.Err() != nil: // lost
-		case led, errors.As(err, new(*clusterparts.FieldError)), errors.Is(err, ErrTooLarge), errors.Is(err, ErrDenied), errors.Is(err, ErrCluster):
+		case led, errors.As(err, new(*clusterparts.FieldError)), errors.Is(err, ErrTooLarge), errors.Is(err, ErrDenied),
+			errors.Is(err, ErrCluster):
 			return err
 		default: // transient: no leader, an expired lease, or the quota
 			if why := err.Error(); why != logged {

@@ -283,7 +283,8 @@ func TestLead(t *testing.T) {
 			t.Errorf("%d keys are left, %v", n, err)
 		}
 		want := errors.New("enough")
-		if err := c.Leader().Lead(ctx, "boss", nil, func(context.Context, *raftstore.Held) error { return want }); !errors.Is(err, want) {
+		err := c.Leader().Lead(ctx, "boss", nil, func(context.Context, *raftstore.Held) error { return want })
+		if !errors.Is(err, want) {
 			t.Errorf("Lead returned %v", err)
 		}
 		if _, err := c.Leader().Lock(ctx, ""); err == nil {

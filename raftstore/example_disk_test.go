@@ -11,8 +11,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
 )
 
-// A node whose disk refuses a write stops, but its process keeps running. After the disk is repaired, open the node again.
-// It has every acknowledged write, and catches up from its peers. ErrDiskFull describes an exception for a single voter.
+// A node whose disk refuses a write stops, but its process keeps running. After the disk is repaired, open the node
+// again. It has every acknowledged write, and catches up from its peers. ErrDiskFull describes an exception for a
+// single voter.
 func ExampleErrStorage() {
 	d := disk.New()
 	cfg := raftstore.Config{Name: "a", Dir: "data", FS: d, BootstrapExpect: 1}

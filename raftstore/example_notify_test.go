@@ -17,17 +17,22 @@ func ExampleNotice() {
 	}
 	defer os.RemoveAll(dir)
 	leads := make(chan string, 1)
-	store, err := raftstore.Open(raftstore.Config{Name: "a", Dir: dir, BootstrapExpect: 1, Notify: func(n raftstore.Notice) {
-		switch n.Kind {
-		case raftstore.NoticeLeader:
-			select {
-			case leads <- n.Peer:
-			default:
+	store, err := raftstore.Open(raftstore.Config{
+		Name:            "a",
+		Dir:             dir,
+		BootstrapExpect: 1,
+		Notify: func(n raftstore.Notice) {
+			switch n.Kind {
+			case raftstore.NoticeLeader:
+				select {
+				case leads <- n.Peer:
+				default:
+				}
+			case raftstore.NoticeUnreachable, raftstore.NoticeSlowDisk, raftstore.NoticeStopped:
+				log.Printf("page somebody: %v %s %v", n.Kind, n.Peer, n.Err)
 			}
-		case raftstore.NoticeUnreachable, raftstore.NoticeSlowDisk, raftstore.NoticeStopped:
-			log.Printf("page somebody: %v %s %v", n.Kind, n.Peer, n.Err)
-		}
-	}})
+		},
+	})
 	if err != nil {
 		log.Fatal(err)
 	}

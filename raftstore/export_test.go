@@ -38,13 +38,18 @@ func Applied(s *Store) (index, term uint64) {
 // LastTerm is the term of the newest entry in a node's log, committed or not.
 func LastTerm(s *Store) string { return s.node.raft.Stats()["last_log_term"] }
 
-// SendEmptyAppend sends an AppendEntries without entries in the leader's name, over from's connection. Raft sends one when
-// its log grows between two reads of it. If prev, prevTerm and commit are 0, it is a heartbeat.
+// SendEmptyAppend sends an AppendEntries without entries in the leader's name, over from's connection. Raft sends one
+// when its log grows between two reads of it. If prev, prevTerm and commit are 0, it is a heartbeat.
 func SendEmptyAppend(leader, from, to *Store, term, prev, prevTerm, commit uint64) error {
-	return from.node.transport.AppendEntries(raft.ServerID(to.node.id), raft.ServerAddress(to.node.id), &raft.AppendEntriesRequest{
-		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.node.id), Addr: []byte(leader.node.id)},
-		Term:      term, PrevLogEntry: prev, PrevLogTerm: prevTerm, LeaderCommitIndex: commit,
-	}, &raft.AppendEntriesResponse{})
+	return from.node.transport.AppendEntries(raft.ServerID(to.node.id), raft.ServerAddress(to.node.id),
+		&raft.AppendEntriesRequest{
+			RPCHeader: raft.RPCHeader{
+				ProtocolVersion: raft.ProtocolVersionMax,
+				ID:              []byte(leader.node.id),
+				Addr:            []byte(leader.node.id),
+			},
+			Term: term, PrevLogEntry: prev, PrevLogTerm: prevTerm, LeaderCommitIndex: commit,
+		}, &raft.AppendEntriesResponse{})
 }
 
 // SnapshotAndEmptyLog takes a snapshot and keeps no entry before its end.
@@ -72,7 +77,9 @@ func CountConfigurations(s *Store) (n int) {
 func AppendBarrier(s *Store) { s.node.raft.Barrier(0) }
 
 // SendSnapshot sends the leader's newest snapshot, as Raft would. edit may change the request and the data.
-func SendSnapshot(leader, to *Store, edit func(*raft.InstallSnapshotRequest, io.Reader) io.Reader) (accepted bool, err error) {
+func SendSnapshot(
+	leader, to *Store, edit func(*raft.InstallSnapshotRequest, io.Reader) io.Reader,
+) (accepted bool, err error) {
 	metas, err := leader.node.dir.Snapshots.List()
 	if err != nil {
 		return false, err
@@ -82,11 +89,16 @@ func SendSnapshot(leader, to *Store, edit func(*raft.InstallSnapshotRequest, io.
 		return false, err
 	}
 	q := &raft.InstallSnapshotRequest{
-		RPCHeader:       raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.node.id), Addr: []byte(leader.node.id)},
+		RPCHeader: raft.RPCHeader{
+			ProtocolVersion: raft.ProtocolVersionMax,
+			ID:              []byte(leader.node.id),
+			Addr:            []byte(leader.node.id),
+		},
 		SnapshotVersion: m.Version, Term: leader.Stats().Term, LastLogIndex: m.Index, LastLogTerm: m.Term, Size: m.Size,
 		Configuration: raft.EncodeConfiguration(m.Configuration), ConfigurationIndex: m.ConfigurationIndex,
 	}
 	var r raft.InstallSnapshotResponse
-	err = leader.node.transport.InstallSnapshot(raft.ServerID(to.node.id), raft.ServerAddress(to.node.id), q, &r, edit(q, data))
+	err = leader.node.transport.InstallSnapshot(raft.ServerID(to.node.id), raft.ServerAddress(to.node.id), q, &r,
+		edit(q, data))
 	return r.Success, errors.Join(err, data.Close())
 }

@@ -9,10 +9,10 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
-// fastFailover starts an election without waiting for the heartbeat timeout when the leader's process has exited. The sign is
-// that the leader's connections break and its port refuses new ones. One follower could be misled by a middlebox, so it asks
-// the other voters to probe too, and campaigns only if a majority finds the port closed. The others then vote even though
-// they had a leader. Candidates take turns in the order of their IDs.
+// fastFailover starts an election without waiting for the heartbeat timeout when the leader's process has exited. The
+// sign is that the leader's connections break and its port refuses new ones. One follower could be misled by a
+// middlebox, so it asks the other voters to probe too, and campaigns only if a majority finds the port closed. The
+// others then vote even though they had a leader. Candidates take turns in the order of their IDs.
 //
 // Elections are safe at any time, so this affects only speed. A paused or partitioned leader still takes the timeout.
 type fastFailover struct {
@@ -76,7 +76,9 @@ func (f *fastFailover) majorityFindsPortClosed(leader datadir.NodeID, voters []d
 	for _, id := range voters {
 		if id != leader && id != f.node.id {
 			pending++
-			f.node.rpc.ClientFor(id).Call(rpc.KindProbeLeader, []byte(leader), func(_ []byte, err error) { replies <- err == nil })
+			f.node.rpc.ClientFor(id).Call(rpc.KindProbeLeader, []byte(leader), func(_ []byte, err error) {
+				replies <- err == nil
+			})
 		}
 	}
 	confirmed := 1

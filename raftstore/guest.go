@@ -14,18 +14,19 @@ import (
 
 // Guest is a client that the program has authenticated itself, and does not trust. See [Store.ServeGuest].
 type Guest struct {
-	// Name tells guests apart: those of one name share their leases, through all nodes. It has nothing to do with the names of
-	// nodes and Permissions. Required, at most 255 bytes.
+	// Name tells guests apart: those of one name share their leases, through all nodes. It has nothing to do with the
+	// names of nodes and Permissions. Required, at most 255 bytes.
 	Name string
-	// Check decides each call before it runs, and each batch of a watch before it is sent. Its error reaches the client as
-	// ErrDenied, with that text. It is called concurrently, and must neither change nor keep t. Required.
+	// Check decides each call before it runs, and each batch of a watch before it is sent. Its error reaches the client
+	// as ErrDenied, with that text. It is called concurrently, and must neither change nor keep t. Required.
 	//
-	// t is valid. A read or a watch comes as a transaction that only reads, also if it is of an earlier revision, and a call
-	// without keys as an empty one. A prefix may come as From and To. What [Remote.Update] has read comes as conditions that Mod
-	// is Less than a revision. Mind the conditions, both branches, nested transactions and Op.Query, as [Permissions.Check] does.
+	// t is valid. A read or a watch comes as a transaction that only reads, also if it is of an earlier revision, and a
+	// call without keys as an empty one. A prefix may come as From and To. What [Remote.Update] has read comes as
+	// conditions that Mod is Less than a revision. Mind the conditions, both branches, nested transactions and
+	// Op.Query, as [Permissions.Check] does.
 	Check func(ctx context.Context, t Txn) error
-	// Leases is how many leases the guest may own; a lock takes one. Grants that are under way on other nodes, or whose outcome
-	// is unknown, are not counted yet. Default: none.
+	// Leases is how many leases the guest may own; a lock takes one. Grants that are under way on other nodes, or whose
+	// outcome is unknown, are not counted yet. Default: none.
 	Leases int
 }
 
@@ -37,20 +38,23 @@ const (
 	maxGuestArguments = 32 << 10
 )
 
-// ServeGuest serves one client of package client on c, until ctx ends, the connection ends or the store stops. It closes c, and
-// returns when the client's calls have ended. The client is opened without TLS, with OnlyServers, and with a Network that leads here.
-// Guest.Check takes the place of Config.TLS, Config.Permissions and OpenOptions.CheckClients.
+// ServeGuest serves one client of package client on c, until ctx ends, the connection ends or the store stops. It
+// closes c, and returns when the client's calls have ended. The client is opened without TLS, with OnlyServers, and
+// with a Network that leads here. Guest.Check takes the place of Config.TLS, Config.Permissions and
+// OpenOptions.CheckClients.
 //
-// A guest reads, watches and writes keys, and uses its own leases, whose IDs the store chooses. All else is ErrDenied. Its writes
-// leave no receipts, which would displace those of other clients, so one that loses its connection ends with ErrUnknownOutcome.
+// A guest reads, watches and writes keys, and uses its own leases, whose IDs the store chooses. All else is ErrDenied.
+// Its writes leave no receipts, which would displace those of other clients, so one that loses its connection ends with
+// ErrUnknownOutcome.
 //
-// A connection runs 64 calls and watches at a time, and begins none while their requests take 1 MiB; the others wait in the client.
-// It is closed when one call has waited a minute in all for the guest to read. A transaction with more than 1024 conditions and
-// operations, or more than 32 on ranges, is ErrTooLarge. The caller limits the number of connections.
+// A connection runs 64 calls and watches at a time, and begins none while their requests take 1 MiB; the others wait in
+// the client. It is closed when one call has waited a minute in all for the guest to read. A transaction with more than
+// 1024 conditions and operations, or more than 32 on ranges, is ErrTooLarge. The caller limits the number of
+// connections.
 //
-// The error is nil if the connection has ended after a client's greeting. Otherwise it is ctx's, the reason why the store stopped,
-// joined *clusterparts.FieldErrors, ErrDenied if this node may not write all keys or the guest greets as a node, or why the
-// greeting failed.
+// The error is nil if the connection has ended after a client's greeting. Otherwise it is ctx's, the reason why the
+// store stopped, joined *clusterparts.FieldErrors, ErrDenied if this node may not write all keys or the guest greets as
+// a node, or why the greeting failed.
 func (s *Store) ServeGuest(ctx context.Context, c net.Conn, g Guest) error {
 	if c == nil {
 		return argumentError("ServeGuest", "c", "is nil")
@@ -98,7 +102,8 @@ func (c *clientCall) admitGuestCall() error {
 
 func (c *clientCall) authorizeGuest(ctx context.Context, t *Txn) error {
 	if t.measure().parts > maxGuestParts {
-		return fmt.Errorf("%w: a guest's transaction has at most %d conditions and operations", ErrTooLarge, maxGuestParts)
+		return fmt.Errorf("%w: a guest's transaction has at most %d conditions and operations",
+			ErrTooLarge, maxGuestParts)
 	}
 	if _, err := t.validateAndConvert(); err != nil {
 		return err
@@ -121,13 +126,20 @@ type guestUses struct {
 	ranges int
 }
 
-// survey returns t as Guest.Check sees it. A condition of Update becomes one that it implies, since its exported fields can say anything.
+// survey returns t as Guest.Check sees it. A condition of Update becomes one that it implies, since its exported fields
+// can say anything.
 func (u *guestUses) survey(t Txn) Txn {
 	t = Txn{slices.Clone(t.If), slices.Clone(t.Then), slices.Clone(t.Else)}
 	for i, c := range t.If {
 		u.countRange(c.Range)
 		if c.unchanged {
-			t.If[i] = Cond{Key: c.Key, Range: c.Range, Field: Mod, Is: Less, Number: min(c.Number, math.MaxUint64-1) + 1}
+			t.If[i] = Cond{
+				Key:    c.Key,
+				Range:  c.Range,
+				Field:  Mod,
+				Is:     Less,
+				Number: min(c.Number, math.MaxUint64-1) + 1,
+			}
 		}
 	}
 	for _, ops := range [...][]Op{t.Then, t.Else} {
@@ -184,8 +196,8 @@ func (c *clientCall) lookUpGuestLeases(ctx context.Context, ids []int64) (isMiss
 	return isMissing, nil
 }
 
-// grantToGuest ignores the ID that is asked for. With that of a lease that has just ended, a guest would make the renewals of
-// its former holder succeed.
+// grantToGuest ignores the ID that is asked for. With that of a lease that has just ended, a guest would make the
+// renewals of its former holder succeed.
 func (c *clientCall) grantToGuest(ctx context.Context, asked LeaseInfo) (LeaseInfo, error) {
 	owner, granting, owned := c.guest.leaseOwner(), &c.store.leases.guestsGranting, 0
 	if c.guest.Leases > 0 {

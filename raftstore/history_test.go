@@ -36,7 +36,13 @@ func formatBatch(b raftstore.Batch) string {
 }
 
 // collectHistory returns the non-empty batches up to revision to, and the error that ended them.
-func collectHistory(ctx context.Context, s *raftstore.Store, r raftstore.Range, from, to raftstore.Revision, opts ...raftstore.WatchOption) (out []string, err error) {
+func collectHistory(
+	ctx context.Context,
+	s *raftstore.Store,
+	r raftstore.Range,
+	from, to raftstore.Revision,
+	opts ...raftstore.WatchOption,
+) (out []string, err error) {
 	for b, err := range s.History(ctx, r, from, opts...) {
 		if err != nil {
 			return out, err
@@ -70,7 +76,9 @@ func TestHistory(t *testing.T) {
 		}
 		last := mustPut(t, ctx, s, "a", "4")
 		all := raftstore.Range{}
-		check := func(what string, r raftstore.Range, from raftstore.Revision, want string, opts ...raftstore.WatchOption) {
+		check := func(
+			what string, r raftstore.Range, from raftstore.Revision, want string, opts ...raftstore.WatchOption,
+		) {
 			t.Helper()
 			got, err := collectHistory(ctx, s, r, from, last, opts...)
 			if w := strings.Split(want, "; "); err != nil || strings.Join(got, "; ") != strings.Join(w, "; ") {
@@ -79,12 +87,14 @@ func TestHistory(t *testing.T) {
 		}
 		check("all", all, 1, "2 a=1; 3 b=1; 4 a=2; 5 a=3, b gone, c=1; 6 a gone; 7 a=4")
 		check("later", all, 5, "5 a=3, b gone, c=1; 6 a gone; 7 a=4")
-		check("previous values", all, 4, "4 a=2 was 1; 5 a=3 was 2, b gone was 1, c=1; 6 a gone was 3; 7 a=4", raftstore.Prev())
+		check("previous values", all, 4, "4 a=2 was 1; 5 a=3 was 2, b gone was 1, c=1; 6 a gone was 3; 7 a=4",
+			raftstore.Prev())
 		check("a key", raftstore.Range{From: "b", To: "b\x00"}, 1, "3 b=1; 5 b gone")
 		check("no puts", all, 1, "5 b gone; 6 a gone", raftstore.NoPuts())
 		check("no deletes", all, 4, "4 a=2; 5 a=3, c=1; 7 a=4", raftstore.NoDeletes())
 		check("neither", all, 1, "", raftstore.NoDeletes(), raftstore.NoPuts())
-		check("keys only", raftstore.Range{KeysOnly: true}, 5, "5 a= was , b gone was , c=; 6 a gone was ; 7 a=", raftstore.Prev())
+		check("keys only", raftstore.Range{KeysOnly: true}, 5, "5 a= was , b gone was , c=; 6 a gone was ; 7 a=",
+			raftstore.Prev())
 
 		// All changes of the oldest readable revision are reported, including deletions, but without previous values.
 		if err := s.Compact(ctx, 5); err != nil {
@@ -308,8 +318,8 @@ func TestHistoryOvertaken(t *testing.T) {
 	})
 }
 
-// Under elections, partitions, crashes, snapshots and compaction, the histories of all nodes agree, and have no gaps except
-// where they report a CompactedError.
+// Under elections, partitions, crashes, snapshots and compaction, the histories of all nodes agree, and have no gaps
+// except where they report a CompactedError.
 func TestHistoryComplete(t *testing.T) {
 	var resumed, compacted int
 	for seed := range seeds(t, 5) {
@@ -351,7 +361,8 @@ func TestHistoryComplete(t *testing.T) {
 								}
 								if b.Changes == nil {
 									if b.Revision > at {
-										t.Errorf("%s: progress says %d after %d: every revision changes something here", name, b.Revision, at)
+										t.Errorf("%s: progress says %d after %d: every revision changes something here",
+											name, b.Revision, at)
 									}
 									continue
 								}
@@ -365,7 +376,8 @@ func TestHistoryComplete(t *testing.T) {
 									if known && ch.Prev == nil && b.Revision <= s.Stats().Oldest {
 										known = false // the state before the oldest revision is compacted
 									}
-									if have != nil && (known != (ch.Prev != nil) || known && was != string(ch.Prev.Value)) {
+									if have != nil && (known != (ch.Prev != nil) ||
+										known && was != string(ch.Prev.Value)) {
 										t.Errorf("%s: %s was %q: %s", name, ch.KV.Key, was, formatBatch(b))
 									}
 									if have != nil && ch.Op == clusterparts.Put {
@@ -373,7 +385,8 @@ func TestHistoryComplete(t *testing.T) {
 									} else {
 										delete(have, ch.KV.Key)
 									}
-									words += fmt.Sprint(ch.Op, ch.KV.Key, string(ch.KV.Value), ch.KV.Create, ch.KV.Mod, ch.KV.Version, ";")
+									words += fmt.Sprint(ch.Op, ch.KV.Key, string(ch.KV.Value), ch.KV.Create, ch.KV.Mod,
+										ch.KV.Version, ";")
 								}
 								mu.Lock()
 								if other, ok := all[at]; ok && other != words {
@@ -393,7 +406,8 @@ func TestHistoryComplete(t *testing.T) {
 					for i := 0; time.Now().Before(deadline); i++ {
 						op, cancel := context.WithTimeout(ctx, 2*time.Second)
 						s := c.Any()
-						key, value := fmt.Sprint("k", rng.Intn(8)), []byte(strconv.Itoa(i)+strings.Repeat("x", rng.Intn(100)))
+						key := fmt.Sprint("k", rng.Intn(8))
+						value := []byte(strconv.Itoa(i) + strings.Repeat("x", rng.Intn(100)))
 						switch rng.Intn(40) {
 						case 0, 1, 2, 3:
 							_, _ = s.Delete(op, key)
@@ -403,7 +417,8 @@ func TestHistoryComplete(t *testing.T) {
 							_ = s.Compact(op, s.Revision()-uint64(rng.Intn(3)))
 						case 6, 7, 8:
 							_, _ = s.Txn(op, raftstore.Txn{Then: []raftstore.Op{
-								{Kind: raftstore.PutKey, Key: "x", Value: value}, {Kind: raftstore.PutKey, Key: "a" + key, Value: value},
+								{Kind: raftstore.PutKey, Key: "x", Value: value},
+								{Kind: raftstore.PutKey, Key: "a" + key, Value: value},
 							}})
 						default:
 							_, _ = s.Put(op, key, value)

@@ -26,7 +26,8 @@ type host interface {
 
 	// hasContenders reports whether anyone holds a lock or waits for it.
 	hasContenders(ctx context.Context, name string) (bool, error)
-	// awaitTurn returns the revision at which a contender is the oldest. Errors: ErrLost, ErrHeld unless wait is set, ctx's.
+	// awaitTurn returns the revision at which a contender is the oldest. Errors: ErrLost, ErrHeld unless wait is set,
+	// ctx's.
 	awaitTurn(ctx context.Context, name string, c lock.Contender, wait bool) (Revision, error)
 	// awaitDeparture returns nil once a contender's key has gone.
 	awaitDeparture(ctx context.Context, c lock.Contender) error

@@ -8,7 +8,8 @@ import (
 
 // IOStats says how a node's disk and its connections to peers have done since Open.
 type IOStats struct {
-	// LogWrites has the time of each append to the log until it was durable, or had failed. One append holds many entries.
+	// LogWrites has the time of each append to the log until it was durable, or had failed. One append holds many
+	// entries.
 	LogWrites Latencies
 	// Peers has the other members of the cluster, by name. Only the first 4,096 names that a node meets are counted.
 	Peers map[string]PeerTraffic
@@ -19,8 +20,8 @@ type PeerTraffic struct {
 	SentBytes, ReceivedBytes uint64 // of entries, snapshots and calls, without what TCP and TLS add
 	// Failures counts the heartbeats and appends that this node, as leader, could not deliver. Each retry counts.
 	Failures uint64
-	// RoundTrips has the time until the peer answered a message that needs no disk: a leader's heartbeat, or a follower's
-	// report to its leader. Followers measure each other only while they know no leader.
+	// RoundTrips has the time until the peer answered a message that needs no disk: a leader's heartbeat, or a
+	// follower's report to its leader. Followers measure each other only while they know no leader.
 	RoundTrips Latencies
 }
 
@@ -47,7 +48,9 @@ func (s *Store) IOStats() IOStats {
 	stats := IOStats{LogWrites: readLatencies(&s.node.logs.AppendTimes), Peers: map[string]PeerTraffic{}}
 	for _, id := range s.node.OtherMembers() {
 		t := s.node.rpc.TrafficWith(id)
-		stats.Peers[id.Name()] = PeerTraffic{t.Sent.Load(), t.Received.Load(), t.Failures.Load(), readLatencies(&t.RoundTrips)}
+		stats.Peers[id.Name()] = PeerTraffic{
+			t.Sent.Load(), t.Received.Load(), t.Failures.Load(), readLatencies(&t.RoundTrips),
+		}
 	}
 	return stats
 }

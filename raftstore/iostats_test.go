@@ -30,14 +30,16 @@ func TestIOStats(t *testing.T) {
 			return bound
 		}
 		own, other := leader.IOStats(), follower.IOStats()
-		if slowest(own.LogWrites) != 125*time.Microsecond || slowest(other.LogWrites) != 64*time.Millisecond || other.LogWrites.Sum < 64*time.Millisecond {
+		if slowest(own.LogWrites) != 125*time.Microsecond || slowest(other.LogWrites) != 64*time.Millisecond ||
+			other.LogWrites.Sum < 64*time.Millisecond {
 			t.Errorf("writes of a quick disk %v, and of a slow one %v", own.LogWrites, other.LogWrites)
 		}
 		to, from := own.Peers[followerName], other.Peers[leaderName]
 		if slowest(to.RoundTrips) != 32*time.Millisecond || slowest(from.RoundTrips) != 32*time.Millisecond {
 			t.Errorf("round trips of 20 ms, without the disk: %v and %v", to.RoundTrips, from.RoundTrips)
 		}
-		if min(to.SentBytes, from.ReceivedBytes) < 100_000 || max(to.ReceivedBytes, from.SentBytes) > 50_000 || min(to.ReceivedBytes, from.SentBytes) == 0 {
+		if min(to.SentBytes, from.ReceivedBytes) < 100_000 || max(to.ReceivedBytes, from.SentBytes) > 50_000 ||
+			min(to.ReceivedBytes, from.SentBytes) == 0 {
 			t.Errorf("the leader has %+v, the follower %+v", to, from)
 		}
 

@@ -31,7 +31,8 @@ func TestWaitingNamesTheCause(t *testing.T) {
 		inVirtualTime(t, func(t *testing.T, _ context.Context) {
 			c := raftstoretest.Empty(t)
 			first, second := c.Node(c.Add(withBootstrapExpect(x.expect))), c.Node(c.Add(x.configure))
-			if err := second.WaitReady(timeoutContext(t, time.Second)); err == nil || strings.Count(err.Error(), x.second) != 1 {
+			err := second.WaitReady(timeoutContext(t, time.Second))
+			if err == nil || strings.Count(err.Error(), x.second) != 1 {
 				t.Errorf("the second: %v; want %q once", err, x.second)
 			}
 			if got := first.Stats().Waiting; !strings.Contains(got, x.first) {
@@ -103,7 +104,8 @@ func TestMemberChangeAwaitsPreviousChange(t *testing.T) {
 	})
 }
 
-// wildcardNetwork has listeners that report a wildcard, as the kernel's do. Those of memnet report their host's address.
+// wildcardNetwork has listeners that report a wildcard, as the kernel's do. Those of memnet report their host's
+// address.
 type wildcardNetwork struct{ clusterparts.Network }
 
 type wildcardListener struct{ net.Listener }

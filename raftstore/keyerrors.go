@@ -8,8 +8,8 @@ type NotFoundError struct{ Key string }
 func (e *NotFoundError) Error() string { return fmt.Sprintf("%v: key %.200q", ErrNotFound, e.Key) }
 func (e *NotFoundError) Unwrap() error { return ErrNotFound }
 
-// ConflictError is [ErrConflict] with the first condition that did not hold. If [Store.Update] gave up, that is the guard of
-// a read in its last attempt. The message leaves out values, which may be secret.
+// ConflictError is [ErrConflict] with the first condition that did not hold. If [Store.Update] gave up, that is the
+// guard of a read in its last attempt. The message leaves out values, which may be secret.
 type ConflictError struct{ Cond Cond }
 
 func (e *ConflictError) Error() string {
@@ -32,7 +32,12 @@ func (c *Cond) describeKeys() string {
 }
 
 func (c *Cond) describeRequirement() string {
-	field := map[Field]string{Mod: "revision", Create: "creation revision", Version: "version", OfLease: "lease"}[c.Field]
+	field := map[Field]string{
+		Mod:     "revision",
+		Create:  "creation revision",
+		Version: "version",
+		OfLease: "lease",
+	}[c.Field]
 	operator := map[Compare]string{Equal: "=", NotEqual: "!=", Less: "<", Greater: ">"}[c.Is]
 	testsExistence := c.Field < OfLease && c.Number == 0 && c.Is != Less
 	switch {

@@ -23,7 +23,12 @@ func TestErrorsNameKeyAndCondition(t *testing.T) {
 		notFound := expect(raftstore.ErrNotFound, `key "none"`)
 		notFound(s.Get(ctx, "none"))
 		notFound(s.Update(ctx, func(tx *raftstore.Tx) error { _, err := tx.Get("none"); return err }))
-		notFound(s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k", Keep: true}, {Kind: raftstore.PutKey, Key: "none", Keep: true}}}))
+		notFound(s.Txn(ctx, raftstore.Txn{
+			Then: []raftstore.Op{
+				{Kind: raftstore.PutKey, Key: "k", Keep: true},
+				{Kind: raftstore.PutKey, Key: "none", Keep: true},
+			},
+		}))
 		for text, option := range map[string]raftstore.WriteOption{
 			`key "k" must be absent`:                    raftstore.IfAbsent(),
 			`key "k" must have revision = 7`:            raftstore.IfRevision(7),

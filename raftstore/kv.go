@@ -21,8 +21,8 @@ type KV struct {
 	Lease   LeaseID  // the key is deleted when this lease ends; 0 for none
 }
 
-// Range selects the keys with a prefix, or the keys in [From, To). The zero Range selects all keys, and {From: k, To: k +
-// "\x00"} only k. Combining Prefix with From or To, or a negative Limit, is a *clusterparts.FieldError.
+// Range selects the keys with a prefix, or the keys in [From, To). The zero Range selects all keys, and {From: k, To: k
+// + "\x00"} only k. Combining Prefix with From or To, or a negative Limit, is a *clusterparts.FieldError.
 type Range struct {
 	Prefix   string // cannot be combined with From or To
 	From, To string // an empty To means no upper bound
@@ -82,8 +82,8 @@ const (
 )
 
 // Query is a Range with the filters, sorting and count of etcd's Range request. Filters apply first, then sorting, then
-// Limit. As in etcd, if By is set without Order, only the first Limit+1 keys are sorted, and the last of them is dropped.
-// Keys that compare equal are in no particular order.
+// Limit. As in etcd, if By is set without Order, only the first Limit+1 keys are sorted, and the last of them is
+// dropped. Keys that compare equal are in no particular order.
 type Query struct {
 	Range
 	MinMod, MaxMod       Revision // inclusive bounds on KV.Mod; 0 for none

@@ -15,8 +15,8 @@ type leadership struct {
 	self   bool // this node is the leader
 }
 
-// queryLeadership asks Raft for the leader. Role and term are separate reads. The term only grows, so if it is the same before
-// and after, the role belongs to it.
+// queryLeadership asks Raft for the leader. Role and term are separate reads. The term only grows, so if it is the same
+// before and after, the role belongs to it.
 func (n *raftNode) queryLeadership() leadership {
 	for {
 		term := n.raft.CurrentTerm()
@@ -108,7 +108,8 @@ func (s *Store) watchLeadership() {
 		case t := <-tick.C:
 			s.writes.queue.ProbeIfOverdue(t, 2*n.cfg.HeartbeatTimeout)
 			n.rpc.PruneClients(t)
-			if took := n.logs.CurrentWriteDuration(t); took > n.cfg.HeartbeatTimeout && t.Sub(slowDiskWarnedAt) >= time.Minute {
+			took := n.logs.CurrentWriteDuration(t)
+			if took > n.cfg.HeartbeatTimeout && t.Sub(slowDiskWarnedAt) >= time.Minute {
 				slowDiskWarnedAt = t
 				n.log.Warn("the disk is slow: a write to the log has not finished", "took", took)
 				n.notices.Send(Notice{Kind: NoticeSlowDisk, Took: took})

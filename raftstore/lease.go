@@ -15,8 +15,9 @@ import (
 // maxLeaseTTL is etcd's: 9,000,000,000 s, about 285 years.
 const maxLeaseTTL = 9_000_000_000 * time.Second
 
-// Lease is a lease that this node or client renews automatically. Its keys exist for as long as it does. Renewal ends with Revoke,
-// or when the store stops, and the lease then expires after its TTL. All methods are safe for concurrent use.
+// Lease is a lease that this node or client renews automatically. Its keys exist for as long as it does. Renewal ends
+// with Revoke, or when the store stops, and the lease then expires after its TTL. All methods are safe for concurrent
+// use.
 type Lease struct {
 	host    host
 	renewer *leaseRenewer
@@ -32,9 +33,9 @@ func (l *Lease) ID() LeaseID { return l.id }
 // TTL is how long the lease lives without renewal.
 func (l *Lease) TTL() time.Duration { return l.ttl }
 
-// Done is closed when the lease has ended or may have ended. On expiry that is half a heartbeat timeout plus TTL/1000 before
-// the cluster ends it. A process that is paused for longer notices only when it resumes; use [Held.Fence] to guard against
-// that.
+// Done is closed when the lease has ended or may have ended. On expiry that is half a heartbeat timeout plus TTL/1000
+// before the cluster ends it. A process that is paused for longer notices only when it resumes; use [Held.Fence] to
+// guard against that.
 func (l *Lease) Done() <-chan struct{} { return l.lifetime.Done() }
 
 // Err is nil while the lease lives and after Revoke. Otherwise it is ErrLost or the reason why the store stopped.
@@ -62,8 +63,8 @@ func (l *Lease) Revoke(ctx context.Context) error {
 }
 
 // Grant creates a lease that this node renews. ctx limits the call, not the lifetime of the lease. ttl can be up to
-// 9,000,000,000 s, and is raised to at least six heartbeat timeouts so that the lease survives an election. Errors: those of
-// [Store.Put].
+// 9,000,000,000 s, and is raised to at least six heartbeat timeouts so that the lease survives an election. Errors:
+// those of [Store.Put].
 func (s *Store) Grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	from := time.Now()
 	i, err := s.GrantLease(ctx, 0, ttl)
@@ -80,8 +81,8 @@ type LeaseInfo struct {
 	Left time.Duration // minimum remaining time, from the start of the call, unless the lease is revoked
 }
 
-// GrantLease creates a lease that the caller must renew with [Store.KeepAlive]. If id is 0 the store chooses one. ttl is as
-// for [Store.Grant]. Errors: ErrLeaseTaken, and those of [Store.Put].
+// GrantLease creates a lease that the caller must renew with [Store.KeepAlive]. If id is 0 the store chooses one. ttl
+// is as for [Store.Grant]. Errors: ErrLeaseTaken, and those of [Store.Put].
 func (s *Store) GrantLease(ctx context.Context, id LeaseID, ttl time.Duration) (LeaseInfo, error) {
 	return s.grantLeaseTo(ctx, mvcc.Ticket{}, s.node.cfg.Name, id, ttl)
 }
@@ -93,7 +94,9 @@ func checkLeaseTTL(ttl time.Duration) error {
 	return nil
 }
 
-func (s *Store) grantLeaseTo(ctx context.Context, ticket mvcc.Ticket, owner string, id LeaseID, ttl time.Duration) (LeaseInfo, error) {
+func (s *Store) grantLeaseTo(
+	ctx context.Context, ticket mvcc.Ticket, owner string, id LeaseID, ttl time.Duration,
+) (LeaseInfo, error) {
 	if err := checkLeaseTTL(ttl); err != nil {
 		return LeaseInfo{}, err
 	}
@@ -109,9 +112,9 @@ func (s *Store) grantLeaseTo(ctx context.Context, ticket mvcc.Ticket, owner stri
 
 func newLeaseID() LeaseID { return LeaseID(rand.Int64N(1<<62) + 1) }
 
-// KeepAlive renews a lease once, to its full TTL. It needs a confirmed leader but usually no log entry, and concurrent calls
-// share one request. Errors: ErrNoLease; ctx's error joined with ErrNoLeader (the lease may still have been renewed); or the
-// reason why the store stopped.
+// KeepAlive renews a lease once, to its full TTL. It needs a confirmed leader but usually no log entry, and concurrent
+// calls share one request. Errors: ErrNoLease; ctx's error joined with ErrNoLeader (the lease may still have been
+// renewed); or the reason why the store stopped.
 func (s *Store) KeepAlive(ctx context.Context, id LeaseID) (LeaseInfo, error) {
 	return s.leases.requestFromLeader(ctx, lease.Request{ID: int64(id)})
 }
@@ -121,8 +124,8 @@ func (s *Store) TimeToLive(ctx context.Context, id LeaseID) (LeaseInfo, error) {
 	return s.leases.requestFromLeader(ctx, lease.Request{ID: int64(id), ReadOnly: true})
 }
 
-// Leases returns the IDs of all leases in order. Errors: ctx's error joined with ErrNoLeader, or the reason why the store
-// stopped.
+// Leases returns the IDs of all leases in order. Errors: ctx's error joined with ErrNoLeader, or the reason why the
+// store stopped.
 func (s *Store) Leases(ctx context.Context) (ids []LeaseID, err error) {
 	v, err := s.reads.linearizableView(ctx)
 	if err == nil {

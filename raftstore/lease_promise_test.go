@@ -14,8 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
 
-// leasePromises is the specification of leases: a lease and its keys live at least as long as any call reported, counted
-// from the start of that call.
+// leasePromises is the specification of leases: a lease and its keys live at least as long as any call reported,
+// counted from the start of that call.
 type leasePromises struct {
 	mu    sync.Mutex
 	until map[raftstore.LeaseID]time.Time

@@ -66,8 +66,8 @@ func TestLease(t *testing.T) {
 	})
 }
 
-// The lease of a partitioned node expires, but only after that node has given it up. Elections do not end it. Nodes start at
-// random times so that their tickers are out of phase.
+// The lease of a partitioned node expires, but only after that node has given it up. Elections do not end it. Nodes
+// start at random times so that their tickers are out of phase.
 func TestLeaseEndsLate(t *testing.T) {
 	for seed := range seeds(t, 24) {
 		inVirtualTime(t, func(t *testing.T, ctx context.Context) {
@@ -179,7 +179,8 @@ func TestLeaseByID(t *testing.T) {
 		}
 		for _, s := range c.Stores() {
 			i, err := s.TimeToLive(ctx, 7)
-			if err != nil || i.ID != 7 || i.TTL != 20*time.Second || i.Left < 11*time.Second || i.Left > 13*time.Second {
+			if err != nil || i.ID != 7 || i.TTL != 20*time.Second || i.Left < 11*time.Second ||
+				i.Left > 13*time.Second {
 				t.Error(i, err)
 			}
 		}
@@ -227,7 +228,8 @@ func TestLeaseByID(t *testing.T) {
 				t.Errorf("a lease of %v: %v", ttl, err)
 			}
 		}
-		if i, err := lead.GrantLease(ctx, 8, 9_000_000_000*time.Second); err != nil || i.TTL != 9_000_000_000*time.Second {
+		if i, err := lead.GrantLease(ctx, 8, 9_000_000_000*time.Second); err != nil ||
+			i.TTL != 9_000_000_000*time.Second {
 			t.Error(i, err)
 		}
 	})
@@ -244,7 +246,8 @@ func wantKeyGone(t *testing.T, ctx context.Context, s *raftstore.Store, key stri
 func TestLongLeaseOverLeaders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
-		// Half an hour of heartbeats is expensive, so the quick run has one node, which starts a new term by restarting.
+		// Half an hour of heartbeats is expensive, so the quick run has one node, which starts a new term by
+		// restarting.
 		c := raftstoretest.New(t, fullOrQuick(3, 1), raftstoretest.Configure(func(cfg *raftstore.Config) {
 			cfg.HeartbeatTimeout = fullOrQuick(500*time.Millisecond, 2*time.Second)
 		}))

@@ -12,8 +12,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
-// leaseManager renews the leases that this node holds, routes lease requests to the leader, and on the leader expires the
-// leases of the whole cluster.
+// leaseManager renews the leases that this node holds, routes lease requests to the leader, and on the leader expires
+// the leases of the whole cluster.
 type leaseManager struct {
 	node  *raftNode
 	life  *lifecycle
@@ -30,14 +30,17 @@ func newLeaseManager(n *raftNode, queue *proposals.Queue, reads *readIndexer) *l
 	m := &leaseManager{node: n, life: n.life, queue: queue, expiryDue: newWakeup()}
 	m.router = lease.Router{
 		Leader:  lease.NewLeader(func() *mvcc.View { return n.fsm.View() }, n.cfg.HeartbeatTimeout/2),
-		Leading: m.leadingTerm, Confirm: reads.confirmLeadership, Kick: m.expiryDue.wakeLoop, Send: m.sendToRemoteLeader,
+		Leading: m.leadingTerm,
+		Confirm: reads.confirmLeadership,
+		Kick:    m.expiryDue.wakeLoop,
+		Send:    m.sendToRemoteLeader,
 	}
 	m.renewer = newLeaseRenewer(n.life, n.cfg.HeartbeatTimeout, m.router.SendBatch)
 	return m
 }
 
-// runExpiryLoop expires and checkpoints the cluster's leases while this node leads. With many leases that takes a while, so it
-// does not share a goroutine with the renewals.
+// runExpiryLoop expires and checkpoints the cluster's leases while this node leads. With many leases that takes a
+// while, so it does not share a goroutine with the renewals.
 func (m *leaseManager) runExpiryLoop() {
 	tick := time.NewTicker(m.node.cfg.HeartbeatTimeout / 4)
 	defer tick.Stop()

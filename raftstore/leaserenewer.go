@@ -19,7 +19,8 @@ type leaseRenewer struct {
 	revoking   atomic.Int64 // leases that were given up, and are being revoked in the background
 }
 
-// sendLeasesFunc sends requests to the leader without blocking, and calls done with a response for each, or with an error.
+// sendLeasesFunc sends requests to the leader without blocking, and calls done with a response for each, or with an
+// error.
 type sendLeasesFunc = func(requests []lease.Request, done func([]lease.Response, error))
 
 func newLeaseRenewer(life *lifecycle, heartbeat time.Duration, send sendLeasesFunc) *leaseRenewer {

@@ -21,15 +21,15 @@ type Held struct {
 	releasing atomic.Bool // the key's deletion is intended, not a loss
 }
 
-// Token is a fencing token that increases from holder to holder. Other systems can reject tokens below the highest they have
-// seen.
+// Token is a fencing token that increases from holder to holder. Other systems can reject tokens below the highest they
+// have seen.
 func (h *Held) Token() uint64 { return h.contender.Token }
 
 // Since is the revision at which the lock was acquired. It includes all fenced writes of earlier holders.
 func (h *Held) Since() Revision { return h.since }
 
-// Fence returns a condition that is true while this holder has the lock. A write with If(h.Fence()) fails once the lock is
-// lost, even if the holder has not noticed yet.
+// Fence returns a condition that is true while this holder has the lock. A write with If(h.Fence()) fails once the lock
+// is lost, even if the holder has not noticed yet.
 func (h *Held) Fence() Cond {
 	return Cond{Key: h.contender.Key, Field: OfLease, Number: uint64(h.lease.id)}
 }
@@ -47,8 +47,8 @@ func (h *Held) endOwnership(err error) {
 	h.lifetime.End(err)
 }
 
-// Release gives up the lock. The caller no longer holds it even if Release fails: the store stops renewing the lease and
-// keeps trying to revoke it, and waiters proceed when that succeeds or the lease expires.
+// Release gives up the lock. The caller no longer holds it even if Release fails: the store stops renewing the lease
+// and keeps trying to revoke it, and waiters proceed when that succeeds or the lease expires.
 func (h *Held) Release(ctx context.Context) error {
 	h.releasing.Store(true)
 	err := h.lease.Revoke(ctx)
@@ -66,17 +66,17 @@ type holdTTL time.Duration
 
 func (t holdTTL) applyToLock(ttl *time.Duration) { *ttl = time.Duration(t) }
 
-// HoldTTL sets the TTL of the lock's lease: how long others wait for a crashed holder, and how long a holder that cannot
-// reach the leader keeps the lock. Default 5 s; the limits are those of [Store.Grant].
+// HoldTTL sets the TTL of the lock's lease: how long others wait for a crashed holder, and how long a holder that
+// cannot reach the leader keeps the lock. Default 5 s; the limits are those of [Store.Grant].
 func HoldTTL(ttl time.Duration) HoldOption { return holdTTL(ttl) }
 
 // Lock blocks until the caller holds the named lock. If a holder dies, the next one takes over after about 5 s, or its
-// HoldTTL. ctx limits the call, not the lifetime of the lock. Errors: those of [Store.Put]; while waiting for other holders,
-// ctx's error alone.
+// HoldTTL. ctx limits the call, not the lifetime of the lock. Errors: those of [Store.Put]; while waiting for other
+// holders, ctx's error alone.
 //
-// Each holder and waiter has a key attached to its lease: name, '/' and the lease ID in 16 hexadecimal digits. The oldest
-// key holds the lock. Other keys with that prefix are ignored, so a lock's name may be a prefix of other keys or locks.
-// Deleting the key, or detaching it from its lease, releases the lock.
+// Each holder and waiter has a key attached to its lease: name, '/' and the lease ID in 16 hexadecimal digits. The
+// oldest key holds the lock. Other keys with that prefix are ignored, so a lock's name may be a prefix of other keys or
+// locks. Deleting the key, or detaching it from its lease, releases the lock.
 func (s *Store) Lock(ctx context.Context, name string, opts ...HoldOption) (*Held, error) {
 	return acquireLock(ctx, s, "Lock", name, nil, true, opts)
 }
@@ -86,7 +86,9 @@ func (s *Store) TryLock(ctx context.Context, name string, opts ...HoldOption) (*
 	return acquireLock(ctx, s, "TryLock", name, nil, false, opts)
 }
 
-func acquireLock(ctx context.Context, s host, call, name string, value []byte, wait bool, opts []HoldOption) (*Held, error) {
+func acquireLock(
+	ctx context.Context, s host, call, name string, value []byte, wait bool, opts []HoldOption,
+) (*Held, error) {
 	if bad := lock.CheckName(name); bad != "" {
 		return nil, argumentError(call, "name", bad)
 	}
@@ -141,7 +143,9 @@ func (h *Held) joinQueue(ctx context.Context, value []byte) (Revision, error) {
 }
 
 func (h *Held) putOwnKey(ctx context.Context, value []byte, condition WriteOption) (Revision, error) {
-	return writeSingleKey(ctx, h.lease.host, "Put", PutKey, h.contender.Key, value, []WriteOption{condition, OnLease(h.lease.id)})
+	return writeSingleKey(ctx, h.lease.host, "Put", PutKey, h.contender.Key, value, []WriteOption{
+		condition, OnLease(h.lease.id),
+	})
 }
 
 // awaitPredecessors returns when no older contender is left, or the lease ends.

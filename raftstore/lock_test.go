@@ -130,7 +130,9 @@ func TestLockTakesTurns(t *testing.T) {
 // Unrelated keys under a lock's prefix do not block it, and detaching the holder's key releases it.
 func TestLockNames(t *testing.T) {
 	withSingleNode(t, func(t *testing.T, ctx context.Context, s *raftstore.Store) {
-		for _, k := range []string{"jobs/", "jobs/mine", "jobs/0123456789abcdef", "jobs//0123456789abcdef", "/rooms/1"} {
+		for _, k := range []string{
+			"jobs/", "jobs/mine", "jobs/0123456789abcdef", "jobs//0123456789abcdef", "/rooms/1",
+		} {
 			mustPut(t, ctx, s, k, "v")
 		}
 		l, err := s.Grant(ctx, time.Minute)
@@ -152,7 +154,9 @@ func TestLockNames(t *testing.T) {
 			t.Errorf("the lock is held twice: %v", err)
 		}
 		done := errors.New("done")
-		if err := s.Lead(ctx, "/rooms", nil, func(context.Context, *raftstore.Held) error { return done }); !errors.Is(err, done) {
+		if err := s.Lead(ctx, "/rooms", nil, func(context.Context, *raftstore.Held) error {
+			return done
+		}); !errors.Is(err, done) {
 			t.Error(err)
 		}
 		// A put without the lease detaches the key: the next caller gets the lock, and the old fence fails.
@@ -237,11 +241,17 @@ func TestFenceOrdersBlindWriters(t *testing.T) {
 						for range 1 + r.Intn(6) { // the pauses are longer than the lock's time, now and then
 							op, cancel := context.WithTimeout(run, 3*time.Second)
 							res, err := s.Txn(op, raftstore.Txn{If: []raftstore.Cond{h.Fence()}, Then: []raftstore.Op{
-								{Kind: raftstore.PutKey, Key: "guarded", Value: strconv.AppendUint(nil, h.Token(), 10), Prev: true},
+								{
+									Kind:  raftstore.PutKey,
+									Key:   "guarded",
+									Value: strconv.AppendUint(nil, h.Token(), 10),
+									Prev:  true,
+								},
 							}})
 							cancel()
 							if err == nil && res.Succeeded && len(res.Results[0].KVs) > 0 {
-								if last, _ := strconv.ParseUint(string(res.Results[0].KVs[0].Value), 10, 64); last > h.Token() {
+								last, _ := strconv.ParseUint(string(res.Results[0].KVs[0].Value), 10, 64)
+								if last > h.Token() {
 									t.Errorf("seed %d: %d wrote after %d", seed, h.Token(), last)
 								}
 							}

@@ -42,7 +42,8 @@ func TestLogOfSilentPeer(t *testing.T) {
 				got = append(got, line)
 			}
 		}
-		if len(got) != 2 || !strings.Contains(got[0], "a peer is unreachable") || !strings.Contains(got[1], "a peer is reachable again") {
+		if len(got) != 2 || !strings.Contains(got[0], "a peer is unreachable") ||
+			!strings.Contains(got[1], "a peer is reachable again") {
 			t.Errorf("%d lines: %.20q", len(got), got)
 		}
 	})

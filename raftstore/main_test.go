@@ -27,8 +27,8 @@ const realTimeout = 3 * time.Minute
 // fullScale reports whether tests run at their full size.
 func fullScale() bool { return scale.Factor() >= 1 && !testing.Short() }
 
-// fullOrQuick returns full at full scale, and otherwise quick, the smallest value with which a test still works. Virtual
-// time is not free: an idle cluster spends CPU on every heartbeat.
+// fullOrQuick returns full at full scale, and otherwise quick, the smallest value with which a test still works.
+// Virtual time is not free: an idle cluster spends CPU on every heartbeat.
 func fullOrQuick[T any](full, quick T) T {
 	if fullScale() {
 		return full
@@ -106,7 +106,9 @@ func inVirtualTime(t *testing.T, f func(t *testing.T, ctx context.Context)) {
 	})
 }
 
-func mustPut(t testing.TB, ctx context.Context, s *raftstore.Store, key, value string, opts ...raftstore.WriteOption) raftstore.Revision {
+func mustPut(
+	t testing.TB, ctx context.Context, s *raftstore.Store, key, value string, opts ...raftstore.WriteOption,
+) raftstore.Revision {
 	t.Helper()
 	rev, err := s.Put(ctx, key, []byte(value), opts...)
 	if err != nil {
@@ -164,7 +166,9 @@ func withSingleNode(t *testing.T, f func(t *testing.T, ctx context.Context, s *r
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) { f(t, ctx, raftstoretest.New(t, 1).Any()) })
 }
 
-func rangeKeys(t *testing.T, ctx context.Context, s *raftstore.Store, r raftstore.Range, opts ...raftstore.ReadOption) string {
+func rangeKeys(
+	t *testing.T, ctx context.Context, s *raftstore.Store, r raftstore.Range, opts ...raftstore.ReadOption,
+) string {
 	t.Helper()
 	var out []string
 	for kv, err := range s.Range(ctx, r, opts...) {

@@ -20,11 +20,12 @@ func (n *raftNode) raftServers() []raft.Server {
 	return f.Configuration().Servers
 }
 
-// awaitStableConfiguration waits up to a heartbeat timeout until no change of members is in progress, and reports whether
-// none is. Until a change is on disk, raftServers does not show it, and a decision would rest on the members before it.
+// awaitStableConfiguration waits up to a heartbeat timeout until no change of members is in progress, and reports
+// whether none is. Until a change is on disk, raftServers does not show it, and a decision would rest on the members
+// before it.
 //
-// The change's own future may never complete if Raft stops. So this asks for a change at an impossible index, which Raft
-// takes only after the one before is committed, and then refuses at once.
+// The change's own future may never complete if Raft stops. So this asks for a change at an impossible index, which
+// Raft takes only after the one before is committed, and then refuses at once.
 func (n *raftNode) awaitStableConfiguration() bool {
 	return !errors.Is(n.raft.RemoveServer("", math.MaxUint64, n.cfg.HeartbeatTimeout).Error(), raft.ErrEnqueueTimeout)
 }
@@ -58,8 +59,8 @@ func (n *raftNode) isClusterMember(id datadir.NodeID) bool {
 	return slices.ContainsFunc(n.raftServers(), func(m raft.Server) bool { return datadir.NodeID(m.ID) == id })
 }
 
-// Addresses returns where a node may be: first according to Discover, then according to Raft's configuration. The configuration
-// comes last so that a cluster finds itself even if all its nodes have moved.
+// Addresses returns where a node may be: first according to Discover, then according to Raft's configuration. The
+// configuration comes last so that a cluster finds itself even if all its nodes have moved.
 func (n *raftNode) Addresses(id datadir.NodeID) []string {
 	if id == n.id {
 		return []string{n.rpc.Advertise()}

@@ -75,20 +75,28 @@ func TestMisuse(t *testing.T) {
 		}
 		_, _, err := s.DeleteRange(ctx, raftstore.Range{Prefix: "a", Limit: 1})
 		wantFieldError(t, "DeleteRange with a limit", err)
-		_, err = s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.DeleteKey, Key: "a1", Range: &raftstore.Range{Prefix: "b"}}}})
+		_, err = s.Txn(ctx, raftstore.Txn{
+			Then: []raftstore.Op{{Kind: raftstore.DeleteKey, Key: "a1", Range: &raftstore.Range{Prefix: "b"}}},
+		})
 		if got := fieldErrorPaths(err); !slices.Equal(got, []string{"Then[0].Key"}) {
 			t.Errorf("key and range: %v", err)
 		}
 
 		nop := func(*raftstore.Tx) error { return nil }
-		for name, o := range map[string]raftstore.WriteOption{"IfRevision": raftstore.IfRevision(2), "IfAbsent": raftstore.IfAbsent()} {
+		for name, o := range map[string]raftstore.WriteOption{
+			"IfRevision": raftstore.IfRevision(2),
+			"IfAbsent":   raftstore.IfAbsent(),
+		} {
 			_, _, err := s.DeleteRange(ctx, raftstore.Range{Prefix: "a"}, o)
 			wantFieldError(t, "DeleteRange with "+name, err)
 			_, err = s.Update(ctx, nop, o)
 			wantFieldError(t, "Update with "+name, err)
 		}
 		for _, opts := range [][]raftstore.WriteOption{
-			{raftstore.IfRevision(3), raftstore.IfAbsent()}, {raftstore.IfAbsent(), raftstore.IfRevision(3)}, {raftstore.IfRevision(2), raftstore.IfRevision(3)}, {nil},
+			{raftstore.IfRevision(3), raftstore.IfAbsent()},
+			{raftstore.IfAbsent(), raftstore.IfRevision(3)},
+			{raftstore.IfRevision(2), raftstore.IfRevision(3)},
+			{nil},
 		} {
 			_, err := s.Put(ctx, "new", nil, opts...)
 			wantFieldError(t, "Put", err)
@@ -111,7 +119,8 @@ func TestMisuse(t *testing.T) {
 		_, err = s.Update(ctx, nil)
 		wantFieldError(t, "Update of nothing", err)
 		wantFieldError(t, "Lead without a function", s.Lead(ctx, "boss", nil, nil))
-		wantFieldError(t, "Lead with no option", s.Lead(ctx, "boss", nil, func(context.Context, *raftstore.Held) error { return nil }, nil))
+		wantFieldError(t, "Lead with no option",
+			s.Lead(ctx, "boss", nil, func(context.Context, *raftstore.Held) error { return nil }, nil))
 		_, err = s.Lock(ctx, "l", nil)
 		wantFieldError(t, "Lock with no option", err)
 		_, err = s.TryLock(ctx, "l", nil)
@@ -121,8 +130,13 @@ func TestMisuse(t *testing.T) {
 		wantFieldError(t, "Lock with no option", err)
 
 		for _, opts := range [][]raftstore.ReadOption{
-			{raftstore.Local(), raftstore.AtRevision(1)}, {raftstore.AtRevision(1), raftstore.Local()}, {raftstore.Local(), raftstore.MinRevision(1)},
-			{raftstore.AtRevision(1), raftstore.MinRevision(1)}, {raftstore.AtRevision(1), raftstore.AtRevision(2)}, {raftstore.AtRevision(0)}, {nil},
+			{raftstore.Local(), raftstore.AtRevision(1)},
+			{raftstore.AtRevision(1), raftstore.Local()},
+			{raftstore.Local(), raftstore.MinRevision(1)},
+			{raftstore.AtRevision(1), raftstore.MinRevision(1)},
+			{raftstore.AtRevision(1), raftstore.AtRevision(2)},
+			{raftstore.AtRevision(0)},
+			{nil},
 		} {
 			_, err := s.Get(ctx, "a1", opts...)
 			wantFieldError(t, "read options", err)
@@ -151,7 +165,13 @@ func TestBadKey(t *testing.T) {
 			_, lock := s.Lock(ctx, key)
 			_, try := s.TryLock(ctx, key)
 			_, lead := s.Campaign(ctx, key, nil)
-			for call, err := range map[string]error{"Put: key": put, "Delete: key": del, "Lock: name": lock, "TryLock: name": try, "Campaign: name": lead} {
+			for call, err := range map[string]error{
+				"Put: key":       put,
+				"Delete: key":    del,
+				"Lock: name":     lock,
+				"TryLock: name":  try,
+				"Campaign: name": lead,
+			} {
 				var bad *clusterparts.FieldError
 				if !errors.As(err, &bad) || bad.Object+": "+bad.Path != "raftstore."+call {
 					t.Errorf("%s of %d bytes: %v", call, len(key), err)
@@ -177,7 +197,8 @@ func TestEndedContext(t *testing.T) {
 		cancel()
 		only := func(what string, err, with error) {
 			t.Helper()
-			if !errors.Is(err, context.Canceled) || errors.Is(err, raftstore.ErrNoLeader) != (with != nil) || errors.Is(err, raftstore.ErrUnknownOutcome) {
+			if !errors.Is(err, context.Canceled) || errors.Is(err, raftstore.ErrNoLeader) != (with != nil) ||
+				errors.Is(err, raftstore.ErrUnknownOutcome) {
 				t.Errorf("%s: %v", what, err)
 			}
 		}
@@ -196,7 +217,9 @@ func TestEndedContext(t *testing.T) {
 		only("Range", lastError(s.Range(ended, raftstore.Range{})), raftstore.ErrNoLeader)
 		only("Watch", lastError(s.Watch(ended, raftstore.Range{})), raftstore.ErrNoLeader)
 		only("WaitRevision", s.WaitRevision(ended, rev), nil)
-		for _, o := range []raftstore.ReadOption{raftstore.Local(), raftstore.MinRevision(rev), raftstore.AtRevision(rev)} {
+		for _, o := range []raftstore.ReadOption{
+			raftstore.Local(), raftstore.MinRevision(rev), raftstore.AtRevision(rev),
+		} {
 			_, err = s.Get(ended, "k", o)
 			only("Get without a leader", err, nil)
 		}
@@ -215,7 +238,14 @@ func TestLimits(t *testing.T) {
 		if got := fieldErrorPaths(err); !slices.Equal(got, []string{"key"}) {
 			t.Errorf("a long key: %v", err)
 		}
-		_, err = s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.Nested, Txn: &raftstore.Txn{Else: []raftstore.Op{{Kind: raftstore.PutKey, Key: long}}}}}})
+		_, err = s.Txn(ctx, raftstore.Txn{
+			Then: []raftstore.Op{
+				{
+					Kind: raftstore.Nested,
+					Txn:  &raftstore.Txn{Else: []raftstore.Op{{Kind: raftstore.PutKey, Key: long}}},
+				},
+			},
+		})
 		if got := fieldErrorPaths(err); !slices.Equal(got, []string{"Then[0].Txn.Else[0].Key"}) {
 			t.Errorf("a long key inside: %v", err)
 		}

@@ -20,8 +20,9 @@ type nameGuard struct {
 	confirmedAt map[datadir.NodeID]time.Time // by the ID of the later node
 }
 
-// confirmConflict runs on the leader. It calls the duplicate, the holder, and the duplicate again, each once the one before
-// has answered. A node and its replacement never pass, however late their messages arrive, because they never run together.
+// confirmConflict runs on the leader. It calls the duplicate, the holder, and the duplicate again, each once the one
+// before has answered. A node and its replacement never pass, however late their messages arrive, because they never
+// run together.
 func (g *nameGuard) confirmConflict(c autopilot.NameConflict) {
 	var body []byte
 	for _, m := range []autopilot.Server{c.Holder, c.Duplicate} {
@@ -88,5 +89,7 @@ func (g *nameGuard) countConflicts() int {
 }
 
 func (g *nameGuard) expireConflictsLocked() {
-	maps.DeleteFunc(g.confirmedAt, func(_ datadir.NodeID, at time.Time) bool { return time.Since(at) > 20*g.node.cfg.HeartbeatTimeout })
+	maps.DeleteFunc(g.confirmedAt, func(_ datadir.NodeID, at time.Time) bool {
+		return time.Since(at) > 20*g.node.cfg.HeartbeatTimeout
+	})
 }

@@ -19,13 +19,18 @@ func TestTakenNameGetsNoVote(t *testing.T) {
 		c := raftstoretest.New(t, 3, raftstoretest.Configure(got.attachTo))
 		first, lead := c.Follower(), c.Leader().Stats().Name
 		name := first.Stats().Name
-		second := c.Add(func(cfg *raftstore.Config) { cfg.Name, cfg.Logger = name, slog.New(slog.NewTextHandler(&log, nil)) })
+		second := c.Add(func(cfg *raftstore.Config) {
+			cfg.Name, cfg.Logger = name, slog.New(slog.NewTextHandler(&log, nil))
+		})
 		addr := c.Node(second).Addr()
 		secondVotes := func() bool {
-			return slices.ContainsFunc(c.Leader().Peers(), func(p raftstore.Peer) bool { return p.Addr == addr && !p.Learner })
+			return slices.ContainsFunc(c.Leader().Peers(), func(p raftstore.Peer) bool {
+				return p.Addr == addr && !p.Learner
+			})
 		}
 		time.Sleep(3 * time.Second)
-		if a, b := first.Stats(), c.Node(second).Stats(); a.NameConflicts != 1 || b.NameConflicts != 1 || a.NameTaken || !b.NameTaken {
+		a, b := first.Stats(), c.Node(second).Stats()
+		if a.NameConflicts != 1 || b.NameConflicts != 1 || a.NameTaken || !b.NameTaken {
 			t.Errorf("first %+v, second %+v", a, b)
 		}
 		all := got.drain()

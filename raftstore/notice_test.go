@@ -92,7 +92,9 @@ func TestNotices(t *testing.T) {
 		c.FailDisk(a, syscall.EIO)
 		mustPut(t, ctx, c.Node(b), "k", "v")
 		<-lead.Done()
-		if have := got.drain(); !slices.Contains(have, a+" stopped ") || !errors.Is(got.err, syscall.EIO) || !errors.Is(got.err, raftstore.ErrStorage) {
+		have := got.drain()
+		if !slices.Contains(have, a+" stopped ") || !errors.Is(got.err, syscall.EIO) ||
+			!errors.Is(got.err, raftstore.ErrStorage) {
 			t.Errorf("a failed disk: %q, %v", have, got.err)
 		}
 

@@ -53,8 +53,8 @@ func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator,
 	}
 }
 
-// runPeerLoop forms or finds the cluster. After that it announces this node to the leader or, on the leader, maintains the
-// cluster's members and settings.
+// runPeerLoop forms or finds the cluster. After that it announces this node to the leader or, on the leader, maintains
+// the cluster's members and settings.
 func (pm *peerManager) runPeerLoop() {
 	quick, slow := pm.node.cfg.HeartbeatTimeout/10, pm.node.cfg.HeartbeatTimeout
 	timer := time.NewTimer(0)
@@ -90,8 +90,8 @@ func (pm *peerManager) runPeerLoop() {
 	}
 }
 
-// logWaiting logs what the node waits for when that changes. The errors of connections can differ with each attempt, so a
-// change in them alone is logged only now and then.
+// logWaiting logs what the node waits for when that changes. The errors of connections can differ with each attempt, so
+// a change in them alone is logged only now and then.
 func (pm *peerManager) logWaiting() {
 	need := pm.bootstrapper.DescribeNeed()
 	if need == pm.loggedNeed && time.Since(pm.loggedAt) < 10*pm.node.cfg.HeartbeatTimeout {
@@ -150,7 +150,8 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 	}
 	if step != pm.lastStep {
 		pm.lastStep = step
-		pm.node.log.Info("changing the configuration", "change", step.Kind.String(), "peer", string(step.ID), "reason", step.Reason)
+		pm.node.log.Info("changing the configuration",
+			"change", step.Kind.String(), "peer", string(step.ID), "reason", step.Reason)
 	}
 	pm.changing = true // a later pass sees the result
 	const index = 0    // of the configuration to change: any, because raft 1.8 does not report it
@@ -264,7 +265,9 @@ func (pm *peerManager) forgetByName(ctx context.Context, name string) error {
 			if l.self {
 				answer <- pm.forgetAsLeader(id)
 			} else {
-				pm.node.rpc.ClientFor(l.leader).Call(rpc.KindForget, []byte(id), func(_ []byte, err error) { answer <- err })
+				pm.node.rpc.ClientFor(l.leader).Call(rpc.KindForget, []byte(id), func(_ []byte, err error) {
+					answer <- err
+				})
 			}
 		}
 		select {

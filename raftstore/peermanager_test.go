@@ -16,12 +16,15 @@ import (
 )
 
 // startDiscovery lets nodes follow hints until stop.
-func startDiscovery(t *testing.T, ctx context.Context, hints []raftstore.Peer, stores ...*raftstore.Store) (stop func()) {
+func startDiscovery(
+	t *testing.T, ctx context.Context, hints []raftstore.Peer, stores ...*raftstore.Store,
+) (stop func()) {
 	run, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	for _, s := range stores {
 		wg.Go(func() {
-			if err := s.Discover(run, clusterparts.Of(raftstore.Peer.Key, hints...)); err != nil && !errors.Is(err, raftstore.ErrRemoved) && !errors.Is(err, clusterparts.ErrClosed) {
+			err := s.Discover(run, clusterparts.Of(raftstore.Peer.Key, hints...))
+			if err != nil && !errors.Is(err, raftstore.ErrRemoved) && !errors.Is(err, clusterparts.ErrClosed) {
 				t.Error(err)
 			}
 		})
@@ -107,7 +110,8 @@ func TestForget(t *testing.T) {
 		two := raftstoretest.New(t, 2)
 		other := two.Follower()
 		two.Kill(two.Leader().Stats().Name)
-		if err := other.Forget(short, "n0"); !errors.Is(err, raftstore.ErrNoLeader) && !errors.Is(err, raftstore.ErrNoMajority) {
+		err := other.Forget(short, "n0")
+		if !errors.Is(err, raftstore.ErrNoLeader) && !errors.Is(err, raftstore.ErrNoMajority) {
 			t.Errorf("without a leader: %v", err)
 		}
 		// With an empty directory, its name may come back.
@@ -121,7 +125,9 @@ func TestForget(t *testing.T) {
 // DeadAfter removes an unreachable voter, unless discovery vouches for it or fewer than three would remain.
 func TestDeadAfter(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
-		c := raftstoretest.New(t, 5, raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.DeadAfter = time.Minute }))
+		c := raftstoretest.New(t, 5, raftstoretest.Configure(func(cfg *raftstore.Config) {
+			cfg.DeadAfter = time.Minute
+		}))
 		var rest []string
 		for _, n := range c.Names() {
 			if c.Node(n) != c.Leader() {
@@ -135,7 +141,8 @@ func TestDeadAfter(t *testing.T) {
 			t.Errorf("one that will be back is removed: %v", got)
 		}
 		stop()
-		stop = startDiscovery(t, ctx, []raftstore.Peer{{Name: rest[0], State: raftstore.PeerFailed, ViewAgrees: true}}, c.Node(rest[2]))
+		stop = startDiscovery(t, ctx, []raftstore.Peer{{Name: rest[0], State: raftstore.PeerFailed, ViewAgrees: true}},
+			c.Node(rest[2]))
 		c.Until("it is removed", func() bool { return len(voterNames(c.Leader())) == 4 })
 		stop()
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
@@ -191,7 +198,10 @@ func TestStandbyLearners(t *testing.T) {
 				break
 			}
 		}
-		c.Until("one of the reserve votes", func() bool { st := c.Leader().Stats(); return st.Voters == 5 && st.Peers == 6 })
+		c.Until("one of the reserve votes", func() bool {
+			st := c.Leader().Stats()
+			return st.Voters == 5 && st.Peers == 6
+		})
 	})
 }
 
@@ -203,7 +213,10 @@ func TestZones(t *testing.T) {
 			c.Add(nil)
 		}
 		c.Until("all are known", func() bool { return len(c.Leader().Peers()) == 5 })
-		hints := []raftstore.Peer{{Name: "n0", Zone: "x"}, {Name: "n1", Zone: "x"}, {Name: "n2", Zone: "x"}, {Name: "n3", Zone: "y"}, {Name: "n4", Zone: "z"}}
+		hints := []raftstore.Peer{
+			{Name: "n0", Zone: "x"}, {Name: "n1", Zone: "x"}, {Name: "n2", Zone: "x"}, {Name: "n3", Zone: "y"},
+			{Name: "n4", Zone: "z"},
+		}
 		defer startDiscovery(t, ctx, hints, c.Stores()...)()
 		c.Until("each zone has a voter", func() bool {
 			got := voterNames(c.Leader())
@@ -255,7 +268,10 @@ func TestDemoted(t *testing.T) {
 				t.Errorf("the %s votes no more, and nobody instead", who)
 			}
 			c.Add(nil)
-			c.Until("it learns", func() bool { got := voterNames(c.Leader()); return len(got) == 3 && !slices.Contains(got, name) })
+			c.Until("it learns", func() bool {
+				got := voterNames(c.Leader())
+				return len(got) == 3 && !slices.Contains(got, name)
+			})
 			stop()
 			want := "k" + name
 			mustPut(t, ctx, s, want, "v")
@@ -379,13 +395,15 @@ func startWriteLoad(ctx context.Context, c *raftstoretest.Cluster) (stop func() 
 	}
 }
 
-// Under load, leadership is transferred and nodes restart, lose their directories, join and leave. No acknowledged write is
-// lost, and a transfer does not wait for a timeout.
+// Under load, leadership is transferred and nodes restart, lose their directories, join and leave. No acknowledged
+// write is lost, and a transfer does not wait for a timeout.
 func TestMembersUnderLoad(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, _ context.Context) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 		defer cancel()
-		c := raftstoretest.New(t, 3, raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.SnapshotBytes = int64(64<<10) / int64(loadDivisor()) }))
+		c := raftstoretest.New(t, 3, raftstoretest.Configure(func(cfg *raftstore.Config) {
+			cfg.SnapshotBytes = int64(64<<10) / int64(loadDivisor())
+		}))
 		stop := startWriteLoad(ctx, c)
 		pause := func(begin time.Time, what string) {
 			t.Helper()
@@ -432,7 +450,10 @@ func TestMembersUnderLoad(t *testing.T) {
 		time.Sleep(time.Second)
 		c.Restart(name)
 		c.Until("it is there", func() bool { return c.Node(name).Stats().Restored > 0 })
-		c.Until("it has its vote again", func() bool { st := c.Leader().Stats(); return st.Voters == 3 && st.Peers == 3 })
+		c.Until("it has its vote again", func() bool {
+			st := c.Leader().Stats()
+			return st.Voters == 3 && st.Peers == 3
+		})
 		more := []string{c.Add(nil), c.Add(nil)}
 		c.Until("five vote", func() bool { return len(voterNames(c.Leader())) == 5 })
 		for _, n := range more {

@@ -14,7 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
-// Peer is a current or potential member of the cluster. A discovery source fills in what it knows; only Name is required.
+// Peer is a current or potential member of the cluster. A discovery source fills in what it knows; only Name is
+// required.
 type Peer struct {
 	Name    string
 	Boot    string         // changes each time the node starts
@@ -23,8 +24,8 @@ type Peer struct {
 	Learner bool           // it must not vote; a voter is demoted once enough others vote
 	Gone    bool           // it has left for good and may be removed
 	State   PeerState
-	// Degraded means that the source itself is unhealthy, as in package membership. Its PeerFailed is not trusted, and the
-	// local node is not promoted and gives up leadership if another node can take it.
+	// Degraded means that the source itself is unhealthy, as in package membership. Its PeerFailed is not trusted, and
+	// the local node is not promoted and gives up leadership if another node can take it.
 	Degraded bool
 	// ViewAgrees means that other nodes share the source's view. Without it PeerFailed is not trusted.
 	ViewAgrees bool
@@ -62,8 +63,8 @@ func (s *Store) Peers() []Peer {
 }
 
 // Discover follows a discovery source: it adds the peers that appear, and removes those that are Gone. A peer that is
-// missing or deleted in the watch is not removed from the cluster. A peer with an invalid name or address is ignored, logged
-// and counted in Stats.PeersRefused.
+// missing or deleted in the watch is not removed from the cluster. A peer with an invalid name or address is ignored,
+// logged and counted in Stats.PeersRefused.
 //
 // Discover returns nil when ctx ends. Otherwise it returns the watch's error, the reason why the store stopped, or a
 // *clusterparts.FieldError for a nil watch.
@@ -85,13 +86,13 @@ func (s *Store) Discover(ctx context.Context, peers clusterparts.Watch[Peer]) er
 	return err
 }
 
-// Forget removes the named peer for good, and returns once this node sees the removal. It works on any node, and returns nil
-// if there is no such peer. It is meant for lost nodes; a running node is removed too, and stops with ErrRemoved. A node
-// with the same name and an empty directory can join again.
+// Forget removes the named peer for good, and returns once this node sees the removal. It works on any node, and
+// returns nil if there is no such peer. It is meant for lost nodes; a running node is removed too, and stops with
+// ErrRemoved. A node with the same name and an empty directory can join again.
 //
-// Errors: *clusterparts.FieldError for an invalid name; ErrNoMajority, immediately, if too few other voters are reachable;
-// ErrDenied; ctx's error joined with ErrNoLeader, in which case the removal may still happen; or the reason why the store
-// stopped.
+// Errors: *clusterparts.FieldError for an invalid name; ErrNoMajority, immediately, if too few other voters are
+// reachable; ErrDenied; ctx's error joined with ErrNoLeader, in which case the removal may still happen; or the reason
+// why the store stopped.
 func (s *Store) Forget(ctx context.Context, name string) error {
 	if bad := datadir.CheckNodeName(name); bad != "" {
 		return argumentError("Forget", "name", bad)
@@ -103,8 +104,8 @@ func (s *Store) Forget(ctx context.Context, name string) error {
 	return err
 }
 
-// TransferLeadership makes the named voter the leader, or the most up-to-date voter if to is "". It fails with ErrNotLeader
-// on a follower. If ctx ends first it returns ctx's error, and the transfer may still complete.
+// TransferLeadership makes the named voter the leader, or the most up-to-date voter if to is "". It fails with
+// ErrNotLeader on a follower. If ctx ends first it returns ctx's error, and the transfer may still complete.
 func (s *Store) TransferLeadership(ctx context.Context, to string) error {
 	var id datadir.NodeID
 	if to != "" {

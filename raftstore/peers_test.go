@@ -198,7 +198,9 @@ func TestNewAddresses(t *testing.T) {
 		}
 		wantValue(t, ctx, c.Node(one), "k", "v")
 		c.Until("the configuration has the new address", func() bool {
-			return slices.ContainsFunc(c.Leader().Peers(), func(p raftstore.Peer) bool { return p.Name == one && p.Addr == c.Node(one).Addr() })
+			return slices.ContainsFunc(c.Leader().Peers(), func(p raftstore.Peer) bool {
+				return p.Name == one && p.Addr == c.Node(one).Addr()
+			})
 		})
 		move(c.Names()...)
 		time.Sleep(5 * time.Second)

@@ -7,24 +7,25 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/acl"
 )
 
-// Permission grants a name access to the keys with certain prefixes; "" matches all keys. Write access includes read access.
+// Permission grants a name access to the keys with certain prefixes; "" matches all keys. Write access includes read
+// access.
 type Permission struct {
 	Name  string // a certificate's common name, or one of its DNS names
 	Read  []string
 	Write []string
-	// ClientOnly keeps the name's certificates from being those of nodes. Without it their holder can join as a learner, and so
-	// read all keys.
+	// ClientOnly keeps the name's certificates from being those of nodes. Without it their holder can join as a
+	// learner, and so read all keys.
 	ClientOnly bool
 }
 
-// Permissions is an access control list. A name without an entry may do nothing, and several entries for one name add up. A
-// nil list permits everything.
+// Permissions is an access control list. A name without an entry may do nothing, and several entries for one name add
+// up. A nil list permits everything.
 //
-// In [Config] the names are node names. The leader checks the writes that other nodes forward, including nested transactions
-// and branches that are not taken. A violation fails with ErrDenied and writes nothing. A node may revoke and renew the
-// leases that were granted to it, and all keys attached to a lease are deleted when it ends. Only a node that may write all
-// keys (Write has "") can vote, lead, propose a cluster, report peers as gone, and compact; all other nodes must be
-// learners. Reads are not restricted, because every node has a full replica.
+// In [Config] the names are node names. The leader checks the writes that other nodes forward, including nested
+// transactions and branches that are not taken. A violation fails with ErrDenied and writes nothing. A node may revoke
+// and renew the leases that were granted to it, and all keys attached to a lease are deleted when it ends. Only a node
+// that may write all keys (Write has "") can vote, lead, propose a cluster, report peers as gone, and compact; all
+// other nodes must be learners. Reads are not restricted, because every node has a full replica.
 //
 // Clients (package client) are checked by the node that serves them, also for what they read. Those that may write have
 // leases, and renew and revoke their own. All may list peers, statistics and the IDs of leases.
@@ -35,8 +36,8 @@ type Permission struct {
 type Permissions []Permission
 
 // Check returns nil if a client with these names may run t, including its reads and conditions. Otherwise it returns
-// ErrDenied with the first violation, or a *clusterparts.FieldError if t is invalid. To check a read, pass a transaction
-// that only reads.
+// ErrDenied with the first violation, or a *clusterparts.FieldError if t is invalid. To check a read, pass a
+// transaction that only reads.
 func (p Permissions) Check(names []string, t Txn) error {
 	own := slices.DeleteFunc(slices.Clone(p), func(r Permission) bool { return !slices.Contains(names, r.Name) })
 	return checkPermission(own.compileRules(), names, &t)

@@ -16,8 +16,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
-// proposer is the write path. On every node it sends the callers' operations to the leader in groups. On the leader it also
-// packs the groups of all nodes into log entries.
+// proposer is the write path. On every node it sends the callers' operations to the leader in groups. On the leader it
+// also packs the groups of all nodes into log entries.
 type proposer struct {
 	node *raftNode
 	life *lifecycle
@@ -226,8 +226,8 @@ func (p *proposer) enqueueForLog(group []byte) bool {
 	}
 }
 
-// runAppendLoop packs the queued groups into log entries and passes them to Raft. It ignores Raft's futures, some of which
-// never complete after a shutdown; outcomes come from the state machine.
+// runAppendLoop packs the queued groups into log entries and passes them to Raft. It ignores Raft's futures, some of
+// which never complete after a shutdown; outcomes come from the state machine.
 func (p *proposer) runAppendLoop() {
 	var next []byte // the group that did not fit into the previous entry
 	for {
@@ -246,8 +246,8 @@ func (p *proposer) runAppendLoop() {
 	}
 }
 
-// transferLeadership passes leadership to a voter, or to the best one if to is "". Raft refuses entries meanwhile, so none
-// are proposed, and afterwards a probe finds the groups that were lost.
+// transferLeadership passes leadership to a voter, or to the best one if to is "". Raft refuses entries meanwhile, so
+// none are proposed, and afterwards a probe finds the groups that were lost.
 func (p *proposer) transferLeadership(to datadir.NodeID) error {
 	if l := p.node.leadership.Load(); !l.self {
 		return ErrNotLeader

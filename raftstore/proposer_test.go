@@ -14,8 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
 
-// A put never waits for a timer, neither to fill its group nor for a deferred push. It takes one round trip on the leader
-// and two on a follower. A few take longer because of the nodes' internal entries.
+// A put never waits for a timer, neither to fill its group nor for a deferred push. It takes one round trip on the
+// leader and two on a follower. A few take longer because of the nodes' internal entries.
 func TestPutWaitsForNothing(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 3)
@@ -36,7 +36,8 @@ func TestPutWaitsForNothing(t *testing.T) {
 					}
 				}
 				if len(late) > 5 {
-					t.Errorf("puts at the %s, %v after one another, took %v; at most %v of messages", who.name, pause, late, who.most)
+					t.Errorf("puts at the %s, %v after one another, took %v; at most %v of messages",
+						who.name, pause, late, who.most)
 				}
 			}
 		}
@@ -109,7 +110,8 @@ func TestLeaderLoss(t *testing.T) {
 					for _, s := range c.Stores() {
 						kv, err := s.Get(ctx, key)
 						if err != nil || len(kv.Value) < n || len(kv.Value) > n+failed {
-							t.Errorf("%s is %d, %v; %d were acknowledged, %d unknown", key, len(kv.Value), err, n, failed)
+							t.Errorf("%s is %d, %v; %d were acknowledged, %d unknown",
+								key, len(kv.Value), err, n, failed)
 						}
 					}
 					total += n
@@ -138,7 +140,8 @@ func TestRetriedOnce(t *testing.T) {
 		}
 		c.Partition([]string{name}, others)
 		done := make(chan error, 20)
-		for i := range 10 { // at the leader, which can no longer commit; and at a follower, which can no longer reach it
+		for i := range 10 {
+			// At the leader, which can no longer commit; and at a follower, which can no longer reach it.
 			go func() { _, err := lead.Put(ctx, fmt.Sprint("l", i), nil, raftstore.IfAbsent()); done <- err }()
 			go func() { _, err := follower.Put(ctx, fmt.Sprint("f", i), nil, raftstore.IfAbsent()); done <- err }()
 		}

@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// newRaftLogger adapts l for Raft and lowers the levels: what Raft calls an error, such as a peer that does not reply, is
-// routine. If l discards them, Raft's messages are not even formatted.
+// newRaftLogger adapts l for Raft and lowers the levels: what Raft calls an error, such as a peer that does not reply,
+// is routine. If l discards them, Raft's messages are not even formatted.
 func newRaftLogger(l *slog.Logger) hclog.Logger {
 	if !l.Enabled(context.Background(), slog.LevelInfo) {
 		return hclog.NewNullLogger()

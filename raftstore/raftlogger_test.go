@@ -19,7 +19,8 @@ func TestRaftLogger(t *testing.T) {
 	l.Error("failed to heartbeat to", "chatter", 1)
 	l.Named("y").With("a", 1).Warn("hm")
 	out := buf.String()
-	if !strings.Contains(out, "level=INFO msg=bad part=raft peer=x conf=1-2") || !strings.Contains(out, "msg=hm part=raft a=1") || strings.Contains(out, "chatter") {
+	if !strings.Contains(out, "level=INFO msg=bad part=raft peer=x conf=1-2") ||
+		!strings.Contains(out, "msg=hm part=raft a=1") || strings.Contains(out, "chatter") {
 		t.Error(out)
 	}
 	if l.IsInfo() || !l.IsWarn() || !l.IsError() || l.IsDebug() || l.IsTrace() {

@@ -21,8 +21,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/transport"
 )
 
-// raftNode is the local Raft node with its directory, connections and state machine. The other parts of a store build on it,
-// and it knows none of them. Except for leadership, its fields are set during Open and never change afterwards.
+// raftNode is the local Raft node with its directory, connections and state machine. The other parts of a store build
+// on it, and it knows none of them. Except for leadership, its fields are set during Open and never change afterwards.
 type raftNode struct {
 	cfg             Config
 	log             *slog.Logger
@@ -46,8 +46,13 @@ type raftNode struct {
 
 func newRaftNode(cfg Config, life *lifecycle) *raftNode {
 	n := &raftNode{
-		cfg: cfg, log: life.log, life: life, notices: watch.NewNotifier(cfg.Notify, 64), acl: cfg.Permissions.compileRules(),
-		maxEntryVersion: maxEntryVersionOf(cfg.Name), peerTable: autopilot.NewPeerTable(),
+		cfg:             cfg,
+		log:             life.log,
+		life:            life,
+		notices:         watch.NewNotifier(cfg.Notify, 64),
+		acl:             cfg.Permissions.compileRules(),
+		maxEntryVersion: maxEntryVersionOf(cfg.Name),
+		peerTable:       autopilot.NewPeerTable(),
 	}
 	n.leadership.Store(&leadership{})
 	n.space = newSpaceGuard(n)
@@ -67,21 +72,36 @@ func (n *raftNode) openDataDir() (err error) {
 		return rollbackError("a leader found that it lacks entries that it had stored")
 	}
 	if n.dir.HasVerdict(datadir.NameTaken) {
-		n.log.Warn("this node will not vote until its directory is emptied, because it has run beside another with its name")
+		n.log.Warn(
+			"this node will not vote until its directory is emptied, because it has run beside another with its name",
+		)
 	}
 	n.id = identity.ID
 	return nil
 }
 
 // listenForPeers binds the node's address. No function is called before rpc.Serve.
-func (n *raftNode) listenForPeers(handle func(rpc.Request, rpc.ReplyFunc), onRaftConnClosed func(datadir.NodeID), clients *clientServer) (err error) {
+func (n *raftNode) listenForPeers(
+	handle func(rpc.Request, rpc.ReplyFunc), onRaftConnClosed func(datadir.NodeID), clients *clientServer,
+) (err error) {
 	n.rpc, err = rpc.Listen(rpc.Config{
-		Network: n.cfg.Network, TLS: n.cfg.TLS, Listen: n.cfg.Listen, Advertise: n.cfg.Advertise, Cluster: n.cfg.Cluster,
-		Identity: n.dir.Identity.Get, Addresses: n.Addresses, MayVote: n.acl.CanWriteAll,
-		Handle: handle, OnRaftConnClosed: onRaftConnClosed,
-		MayBeNode: n.acl.MayBeNode, AdmitClient: clients.admitClient, ServeClient: clients.serveCall,
-		IsRaftStuck: func() bool { return n.logs.CurrentWriteDuration(time.Now()) > 15*n.rpcTimeout() },
-		Timeout:     n.rpcTimeout(), RedialDelay: n.cfg.HeartbeatTimeout / 5, Logger: n.log,
+		Network:          n.cfg.Network,
+		TLS:              n.cfg.TLS,
+		Listen:           n.cfg.Listen,
+		Advertise:        n.cfg.Advertise,
+		Cluster:          n.cfg.Cluster,
+		Identity:         n.dir.Identity.Get,
+		Addresses:        n.Addresses,
+		MayVote:          n.acl.CanWriteAll,
+		Handle:           handle,
+		OnRaftConnClosed: onRaftConnClosed,
+		MayBeNode:        n.acl.MayBeNode,
+		AdmitClient:      clients.admitClient,
+		ServeClient:      clients.serveCall,
+		IsRaftStuck:      func() bool { return n.logs.CurrentWriteDuration(time.Now()) > 15*n.rpcTimeout() },
+		Timeout:          n.rpcTimeout(),
+		RedialDelay:      n.cfg.HeartbeatTimeout / 5,
+		Logger:           n.log,
 	})
 	if errors.Is(err, syscall.EADDRINUSE) {
 		err = wrapErrors(ErrAddrInUse, err)
@@ -90,7 +110,8 @@ func (n *raftNode) listenForPeers(handle func(rpc.Request, rpc.ReplyFunc), onRaf
 		return wrapErrors(ErrListen, err)
 	}
 	if a := n.rpc.Addr(); n.cfg.TLS == nil && a.IsValid() && !a.Addr().IsLoopback() {
-		n.log.Warn("listening without TLS: anyone who can reach this address can read and write everything", "address", a.String())
+		n.log.Warn("listening without TLS: anyone who can reach this address can read and write everything",
+			"address", a.String())
 	}
 	return nil
 }
@@ -110,8 +131,9 @@ func (n *raftNode) raftConfig() *raft.Config {
 	cfg.LocalID = raft.ServerID(n.id)
 	// Nothing relies on the leader's lease, so on a slow machine the leader may be as patient as its followers.
 	cfg.HeartbeatTimeout, cfg.ElectionTimeout, cfg.LeaderLeaseTimeout = t, t, t
-	cfg.CommitTimeout = min(250*time.Millisecond, t/4) // the fallback if a commit push fails; an idle leader sends it for ever
-	cfg.MaxAppendEntries = 32                          // each has up to 256 KiB, or one operation
+	// The fallback if a commit push fails; an idle leader sends it for ever.
+	cfg.CommitTimeout = min(250*time.Millisecond, t/4)
+	cfg.MaxAppendEntries = 32 // each has up to 256 KiB, or one operation
 	cfg.BatchApplyCh = true
 	cfg.ShutdownOnRemove = false
 	cfg.SnapshotInterval, cfg.SnapshotThreshold = 24*time.Hour, 1<<60 // snapshotter triggers them, by bytes
@@ -127,8 +149,16 @@ func (n *raftNode) startRaft(machine *fsm.FSM) error {
 	n.fsm = machine
 	n.logs = logstore.New(n.dir.Log, n.FailStorage)
 	n.transport = transport.New(transport.Config{
-		Self: n.id, Node: n, RPC: n.rpc, Log: n.logs, FSM: n.fsm, Logger: cfg.Logger,
-		HeartbeatTimeout: n.cfg.HeartbeatTimeout, RPCTimeout: n.rpcTimeout(), Go: n.life.goUnlessStopping, Stop: n.life.stopping,
+		Self:             n.id,
+		Node:             n,
+		RPC:              n.rpc,
+		Log:              n.logs,
+		FSM:              n.fsm,
+		Logger:           cfg.Logger,
+		HeartbeatTimeout: n.cfg.HeartbeatTimeout,
+		RPCTimeout:       n.rpcTimeout(),
+		Go:               n.life.goUnlessStopping,
+		Stop:             n.life.stopping,
 	})
 	if i := n.dir.Identity.Get(); i.Proposal != nil && !i.Cluster.IsZero() {
 		if err := n.dir.BootstrapLog(cfg, n.logs, n.transport, i.Proposal.Configuration()); err != nil {
@@ -145,7 +175,8 @@ func (n *raftNode) startRaft(machine *fsm.FSM) error {
 			}
 		}()
 		n.logs.SkipCommands(true)
-		n.raft, err = raft.NewRaft(cfg, n.fsm, spaceGuardedLog{n.logs, n.space}, n.logs, n.dir.Snapshots, scanEndingTransport{n.transport, n.logs})
+		n.raft, err = raft.NewRaft(cfg, n.fsm, spaceGuardedLog{n.logs, n.space}, n.logs, n.dir.Snapshots,
+			scanEndingTransport{n.transport, n.logs})
 	}()
 	<-started
 	if err != nil {
@@ -157,13 +188,14 @@ func (n *raftNode) startRaft(machine *fsm.FSM) error {
 	n.fsm.RaftStarted(n.raft.CommitIndex)
 	n.space.armed.Store(true)
 	if n.cfg.Learner && slices.Contains(n.Voters(), n.id) {
-		return argumentError("Config", "Learner", "is set, but this node is already a voter; to rejoin as a learner it needs an empty Dir")
+		return argumentError("Config", "Learner",
+			"is set, but this node is already a voter; to rejoin as a learner it needs an empty Dir")
 	}
 	return nil
 }
 
-// scanEndingTransport ends SkipCommands. SetHeartbeatHandler is the only call that Raft's constructor makes between its scan
-// of the log and starting its goroutines, which need whole entries.
+// scanEndingTransport ends SkipCommands. SetHeartbeatHandler is the only call that Raft's constructor makes between its
+// scan of the log and starting its goroutines, which need whole entries.
 type scanEndingTransport struct {
 	*transport.Transport
 	logs *logstore.Store
@@ -179,7 +211,8 @@ func (n *raftNode) BootstrapRaft(p *datadir.Proposal) {
 	_ = n.raft.BootstrapCluster(p.Configuration()) // fails only if the log has already started
 	isOther := func(a string) bool { return a != n.rpc.Advertise() && a != n.cfg.Listen }
 	if len(p.Members) == 1 && slices.ContainsFunc(n.cfg.Join, isOther) {
-		n.log.Warn("formed a cluster of its own and ignored Join, because BootstrapExpect is 1; set it to 0 to join", "join", n.cfg.Join)
+		n.log.Warn("formed a cluster of its own and ignored Join, because BootstrapExpect is 1; set it to 0 to join",
+			"join", n.cfg.Join)
 	}
 }
 

@@ -7,8 +7,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
-// ReadOption sets the consistency of a read. By default a read is linearizable: it sees every write that was acknowledged,
-// on any node, before it began. Passing more than one option is a *clusterparts.FieldError.
+// ReadOption sets the consistency of a read. By default a read is linearizable: it sees every write that was
+// acknowledged, on any node, before it began. Passing more than one option is a *clusterparts.FieldError.
 type ReadOption interface {
 	WatchOption
 	applyToRead(*readOptions)
@@ -133,9 +133,10 @@ func getFromView(v *mvcc.View, at Revision, key string, keysOnly bool) (KV, erro
 	return copyKeyValue(found, keysOnly), nil
 }
 
-// Range yields the keys of a range in order, all at one revision. The last pair may be an error: *clusterparts.FieldError,
-// [CompactedError], ErrFuture, the reason why the store stopped, or ctx's error. ctx's error is joined with ErrNoLeader
-// unless the read needs no leader ([Local], [MinRevision], or [AtRevision] of a revision that this node has).
+// Range yields the keys of a range in order, all at one revision. The last pair may be an error:
+// *clusterparts.FieldError, [CompactedError], ErrFuture, the reason why the store stopped, or ctx's error. ctx's error
+// is joined with ErrNoLeader unless the read needs no leader ([Local], [MinRevision], or [AtRevision] of a revision
+// that this node has).
 func (s *Store) Range(ctx context.Context, r Range, opts ...ReadOption) iter.Seq2[KV, error] {
 	return func(yield func(KV, error) bool) {
 		if err := r.validateForCall("Range"); err != nil {
@@ -215,8 +216,8 @@ func (s *Store) Count(ctx context.Context, r Range, opts ...ReadOption) (int, er
 	return n, checkNotCompacted(v, at)
 }
 
-// Holds reports whether all conditions hold at one revision, as a [Txn] would decide it. Unlike that, it is a read, and does not go
-// through the log. Errors: those of [Store.Get].
+// Holds reports whether all conditions hold at one revision, as a [Txn] would decide it. Unlike that, it is a read, and
+// does not go through the log. Errors: those of [Store.Get].
 func (s *Store) Holds(ctx context.Context, conds []Cond, opts ...ReadOption) (bool, error) {
 	e, err := (&Txn{If: conds}).validateAndConvert()
 	if err != nil {
@@ -242,7 +243,8 @@ func (s *Store) Holds(ctx context.Context, conds []Cond, opts ...ReadOption) (bo
 // Revision returns the revision of the local replica.
 func (s *Store) Revision() Revision { return s.node.fsm.View().Rev }
 
-// WaitRevision blocks until the local replica has reached a revision. Errors: ctx's, or the reason why the store stopped.
+// WaitRevision blocks until the local replica has reached a revision. Errors: ctx's, or the reason why the store
+// stopped.
 func (s *Store) WaitRevision(ctx context.Context, r Revision) error {
 	_, _, err := s.viewForRead(ctx, []ReadOption{MinRevision(r)})
 	return err

@@ -161,14 +161,18 @@ func TestQuery(t *testing.T) {
 				t.Errorf("%s, in a transaction: %s; want %s", name, got, c.want)
 			}
 		}
-		p, err := s.Query(ctx, raftstore.Query{Range: raftstore.Range{KeysOnly: true, Limit: 1}}, raftstore.AtRevision(4))
+		p, err := s.Query(ctx, raftstore.Query{Range: raftstore.Range{KeysOnly: true, Limit: 1}},
+			raftstore.AtRevision(4))
 		if err != nil || p.Count != 3 || p.Revision != 6 || p.KVs[0].Mod != 3 || p.KVs[0].Value != nil {
 			t.Errorf("at a revision: %+v, %v", p, err)
 		}
 		_, err = s.Query(ctx, raftstore.Query{
 			Range: raftstore.Range{Prefix: "a", From: "b", Limit: -1, Reverse: true}, By: 9, Order: 9,
 		})
-		want := []string{"Then[0].Query.Range.Prefix", "Then[0].Query.Range.Limit", "Then[0].Query.Range.Reverse", "Then[0].Query.By", "Then[0].Query.Order"}
+		want := []string{
+			"Then[0].Query.Range.Prefix", "Then[0].Query.Range.Limit", "Then[0].Query.Range.Reverse",
+			"Then[0].Query.By", "Then[0].Query.Order",
+		}
 		if got := fieldErrorPaths(err); !slices.Equal(got, want) {
 			t.Errorf("refused %q, want %q", got, want)
 		}

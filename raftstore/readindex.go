@@ -13,8 +13,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
-// readIndexer makes reads linearizable. A read needs a log index that covers every write acknowledged before it began. The
-// leader finds one as follows (Raft thesis, 6.4, made strict):
+// readIndexer makes reads linearizable. A read needs a log index that covers every write acknowledged before it began.
+// The leader finds one as follows (Raft thesis, 6.4, made strict):
 //
 //  1. It has applied an entry of its own term, so its commit index is at least that of any earlier leader.
 //  2. It takes its commit index.
@@ -24,8 +24,8 @@ import (
 //
 // A follower gets the index from the leader and waits until it has applied it.
 //
-// Raft's VerifyLeader is not used. It also counts learners, and replies to earlier messages, and confirmed deposed leaders
-// in tests.
+// Raft's VerifyLeader is not used. It also counts learners, and replies to earlier messages, and confirmed deposed
+// leaders in tests.
 type readIndexer struct {
 	node   *raftNode
 	life   *lifecycle

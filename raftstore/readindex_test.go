@@ -22,9 +22,10 @@ func TestDelayedAcknowledgements(t *testing.T) {
 	for seed := firstSeed(t); deposed < goal && runs < scale.ForRace(enough, 4); seed++ {
 		runs++
 		synctest.Test(t, func(t *testing.T) {
-			c := raftstoretest.New(t, 3, raftstoretest.Seed(int64(seed)), raftstoretest.Configure(func(cfg *raftstore.Config) {
-				cfg.HeartbeatTimeout = time.Second
-			}))
+			c := raftstoretest.New(t, 3, raftstoretest.Seed(int64(seed)),
+				raftstoretest.Configure(func(cfg *raftstore.Config) {
+					cfg.HeartbeatTimeout = time.Second
+				}))
 			ctx := context.Background()
 			old := c.Leader()
 			name := old.Stats().Name
@@ -93,8 +94,8 @@ func TestDelayedAcknowledgements(t *testing.T) {
 	}
 }
 
-// A new leader's commit index may be behind the old leader's. It serves no read until it has applied an entry of its own
-// term.
+// A new leader's commit index may be behind the old leader's. It serves no read until it has applied an entry of its
+// own term.
 func TestNewLeaderKnowsAllThatWasAcknowledged(t *testing.T) {
 	met, runs := 0, seedCount(10)
 	for seed := range seeds(t, 10) {

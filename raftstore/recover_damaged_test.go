@@ -37,11 +37,13 @@ func TestRecoverDropsDamagedLog(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c, cfg := stopWithDamagedLog(t, ctx)
 		for _, dryRun := range []bool{true, false} {
-			if _, err := raftstore.RecoverWith(cfg, raftstore.RecoverOptions{}); !errors.As(err, new(*wal.CorruptError)) {
+			if _, err := raftstore.RecoverWith(cfg, raftstore.RecoverOptions{}); !errors.As(err,
+				new(*wal.CorruptError)) {
 				t.Fatalf("without DropDamaged: %v", err)
 			}
 			got, err := raftstore.RecoverWith(cfg, raftstore.RecoverOptions{DropDamaged: true, DryRun: dryRun})
-			if err != nil || got.Keys != 2 || got.Loss.Entries < 3 || !slices.Equal(got.Loss.Keys, []string{"d", "e"}) || (len(got.Loss.Files) == 0) != dryRun {
+			if err != nil || got.Keys != 2 || got.Loss.Entries < 3 ||
+				!slices.Equal(got.Loss.Keys, []string{"d", "e"}) || (len(got.Loss.Files) == 0) != dryRun {
 				t.Fatalf("DryRun %v: %+v, %+v, %v", dryRun, got, got.Loss, err)
 			}
 		}

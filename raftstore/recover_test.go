@@ -19,8 +19,8 @@ func dirOf(c *raftstoretest.Cluster, name string) raftstore.Config {
 	return raftstore.Config{Name: name, Dir: "data", FS: c.Disk(name)}
 }
 
-// Two of three nodes are lost. The third is recovered with all data, and others join it. If the two return after all, the
-// clusters do not mix.
+// Two of three nodes are lost. The third is recovered with all data, and others join it. If the two return after all,
+// the clusters do not mix.
 func TestRecover(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 3)
@@ -44,11 +44,13 @@ func TestRecover(t *testing.T) {
 			c.Kill(n)
 		}
 		before, err := raftstore.Inspect(dirOf(c, "n1"))
-		if err != nil || before.ID != was["n1"] || before.Cluster != old || before.Revision < rev || !slices.Equal(before.Voters, c.Names()) {
+		if err != nil || before.ID != was["n1"] || before.Cluster != old || before.Revision < rev ||
+			!slices.Equal(before.Voters, c.Names()) {
 			t.Fatalf("%+v, %v", before, err)
 		}
 		got, err := raftstore.Recover(dirOf(c, "n1"))
-		if err != nil || got.ID == before.ID || got.Cluster == old || got.Revision != before.Revision || got.Index != before.Index {
+		if err != nil || got.ID == before.ID || got.Cluster == old || got.Revision != before.Revision ||
+			got.Index != before.Index {
 			t.Fatalf("%+v, %v", got, err)
 		}
 		c.Restart("n1")
@@ -62,7 +64,9 @@ func TestRecover(t *testing.T) {
 		// The old ones were not lost.
 		c.Restart("n0")
 		c.Restart("n2")
-		c.Until("the old cluster has a leader", func() bool { return c.Node("n0").Stats().Leader != "" && c.Node("n0").Stats().Cluster == old })
+		c.Until("the old cluster has a leader", func() bool {
+			return c.Node("n0").Stats().Leader != "" && c.Node("n0").Stats().Cluster == old
+		})
 		mustPut(t, ctx, c.Node("n0"), "old", "v")
 		run, stop := context.WithCancel(ctx)
 		for _, s := range c.Stores() {

@@ -172,7 +172,8 @@ func (want releasedContents) checkBackup(t *testing.T, path string) {
 		t.Fatalf("VerifyBackup = %+v, %v; want revision %d", info, err, want.Backup)
 	}
 	dir := t.TempDir()
-	if _, err := raftstore.Restore(releasedConfig(filepath.Join(dir, "restored")), bytes.NewReader(backup)); err != nil {
+	_, err = raftstore.Restore(releasedConfig(filepath.Join(dir, "restored")), bytes.NewReader(backup))
+	if err != nil {
 		t.Fatal(err)
 	}
 	want.checkRevision(t, openReleased(t, dir, "restored")[0], want.Backup)
@@ -252,7 +253,8 @@ func unpackArchive(t *testing.T, path string) string {
 		}
 		name := filepath.Join(dir, header.Name)
 		content, err := io.ReadAll(archive)
-		if err = errors.Join(err, os.MkdirAll(filepath.Dir(name), 0o700), os.WriteFile(name, content, 0o600)); err != nil {
+		err = errors.Join(err, os.MkdirAll(filepath.Dir(name), 0o700), os.WriteFile(name, content, 0o600))
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

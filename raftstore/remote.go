@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
-// Remote has the calls of a [Store] for a program that is not a node. Package client makes one, and says what differs. Each method
-// works as the store's of the same name. All are safe for concurrent use.
+// Remote has the calls of a [Store] for a program that is not a node. Package client makes one, and says what differs.
+// Each method works as the store's of the same name. All are safe for concurrent use.
 type Remote struct {
 	sessions rpc.SessionSource
 	life     *lifecycle
@@ -33,9 +33,11 @@ func NewRemote(sessions rpc.SessionSource, log *slog.Logger) *Remote {
 	return &Remote{sessions: sessions, life: newLifecycle(log, func() {})}
 }
 
-// Close ends the Remote's leases locally, and waits for its goroutines. Calls that still run end when their sessions do.
+// Close ends the Remote's leases locally, and waits for its goroutines. Calls that still run end when their sessions
+// do.
 func (r *Remote) Close() error {
-	// A program that gives up waiting for a lock often exits at once. Its place in the queue should not stay until it expires.
+	// A program that gives up waiting for a lock often exits at once. Its place in the queue should not stay until it
+	// expires.
 	if renewer := r.renewer.Load(); renewer != nil {
 		for end := time.Now().Add(cancelGrace); renewer.revoking.Load() > 0 && time.Now().Before(end); {
 			if r.life.sleepUnlessStopped(r.life.ctx, time.Millisecond) != nil {
@@ -114,7 +116,8 @@ func (r *Remote) repeatCall(ctx context.Context, e effect, try func(*rpc.Session
 		if err == nil {
 			err = try(s)
 		}
-		isRepeatable := errors.Is(err, rpc.ErrNotBegun) || errors.Is(err, rpc.ErrConnectionLost) || errors.Is(err, errElsewhere)
+		isRepeatable := errors.Is(err, rpc.ErrNotBegun) || errors.Is(err, rpc.ErrConnectionLost) ||
+			errors.Is(err, errElsewhere)
 		switch {
 		case err == ErrUnknownOutcome: //nolint:errorlint // it has no reason yet
 			return wrapErrors(err, cmp.Or(r.life.errIfStopping(), ctx.Err(), errServerLost))
@@ -197,7 +200,8 @@ func (r *Remote) Compact(ctx context.Context, rev Revision) error {
 
 // AdvanceRevision is [Store.AdvanceRevision]. It needs the permission to write all keys.
 func (r *Remote) AdvanceRevision(ctx context.Context, rev Revision) error {
-	_, err := r.callWrite(ctx, newAdministrationRequest(callAdvance, rev, "")) // it needs no receipt: a second copy changes nothing
+	// It needs no receipt: a second copy changes nothing.
+	_, err := r.callWrite(ctx, newAdministrationRequest(callAdvance, rev, ""))
 	if err == nil {
 		r.noteRevision(rev)
 	}
@@ -248,7 +252,8 @@ func (r *Remote) ServerStats(ctx context.Context) (stats Stats, err error) {
 	return stats, err
 }
 
-// Forget is [Store.Forget]. If the server is lost meanwhile, as one is that removes itself, the call is repeated on another.
+// Forget is [Store.Forget]. If the server is lost meanwhile, as one is that removes itself, the call is repeated on
+// another.
 func (r *Remote) Forget(ctx context.Context, name string) error {
 	_, err := r.callServer(ctx, readsFromLeader, newAdministrationRequest(callForget, 0, name))
 	return err

@@ -11,8 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
-// A feed is one History call to a server, whose batches all of a client's watchers of the same range share. It goes as fast as
-// the fastest of them. One that falls behind what the feed retains opens a feed of its own.
+// A feed is one History call to a server, whose batches all of a client's watchers of the same range share. It goes as
+// fast as the fastest of them. One that falls behind what the feed retains opens a feed of its own.
 type feed struct {
 	remote  *Remote
 	request historyRequest
@@ -62,8 +62,13 @@ type feedCursor struct {
 var errFellBehind = errors.New("behind the feed")
 
 // followHistory passes the batches from a revision on to deliver, which must not change them, until something fails.
-func (r *Remote) followHistory(ctx context.Context, request historyRequest, next Revision, progressRequests <-chan struct{},
-	deliver func([]Batch) error) error {
+func (r *Remote) followHistory(
+	ctx context.Context,
+	request historyRequest,
+	next Revision,
+	progressRequests <-chan struct{},
+	deliver func([]Batch) error,
+) error {
 	for mayShare := true; ; {
 		cursor := r.joinFeed(request, next, mayShare)
 		err := cursor.deliverBatches(ctx, &next, progressRequests, deliver)
@@ -130,7 +135,9 @@ func (f *feed) isShared() bool {
 }
 
 // deliverBatches advances next, and leaves the feed when it returns.
-func (c *feedCursor) deliverBatches(ctx context.Context, next *Revision, progressRequests <-chan struct{}, deliver func([]Batch) error) error {
+func (c *feedCursor) deliverBatches(
+	ctx context.Context, next *Revision, progressRequests <-chan struct{}, deliver func([]Batch) error,
+) error {
 	defer c.feed.leave()
 	for hasAsked := false; ; {
 		batches, arrived, err := c.takeBatches(*next)
@@ -261,8 +268,9 @@ func (f *feed) appendBatch(b Batch, size int) (isFull bool) {
 	return f.unread >= feedReadAhead
 }
 
-// awaitWatchers wakes them. A wake-up costs several times as much as an event, so after waking many it pauses, and they get several
-// batches each time. The first pause is about what the wake-ups take. While batches keep coming it grows, to four times that.
+// awaitWatchers wakes them. A wake-up costs several times as much as an event, so after waking many it pauses, and they
+// get several batches each time. The first pause is about what the wake-ups take. While batches keep coming it grows,
+// to four times that.
 func (f *feed) awaitWatchers(ctx context.Context, call *rpc.Call, isFull bool) error {
 	if woken := f.wakeWatchers(); woken >= 64 && !isFull {
 		pause := min(time.Duration(woken)*4*time.Microsecond, 5*time.Millisecond) << min(f.pauses, 2)

@@ -10,7 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
-// newRead begins the request of a read. A local read asks for what this client has seen, which a new server may not have yet.
+// newRead begins the request of a read. A local read asks for what this client has seen, which a new server may not
+// have yet.
 func (r *Remote) newRead(call byte, o readOptions) (*wire, effect) {
 	if o.mode == local || o.mode == minRevision {
 		o.mode, o.rev = minRevision, max(o.rev, r.Revision())
@@ -37,7 +38,9 @@ func (r *Remote) Get(ctx context.Context, key string, opts ...ReadOption) (KV, e
 }
 
 // fetchKey also returns the revision that it has read, with ErrNotFound too.
-func (r *Remote) fetchKey(ctx context.Context, o readOptions, key string, keysOnly bool) (kv KV, at Revision, err error) {
+func (r *Remote) fetchKey(
+	ctx context.Context, o readOptions, key string, keysOnly bool,
+) (kv KV, at Revision, err error) {
 	request, e := r.newRead(callGet, o)
 	request.text(&key)
 	request.flag(&keysOnly)
@@ -68,7 +71,9 @@ func (r *Remote) Range(ctx context.Context, keys Range, opts ...ReadOption) iter
 var errEnough = errors.New("the consumer has stopped")
 
 // fetchRange returns the revision that it has read. Once visit has returned false there is no error.
-func (r *Remote) fetchRange(ctx context.Context, o readOptions, keys Range, visit func(KV) bool) (at Revision, err error) {
+func (r *Remote) fetchRange(
+	ctx context.Context, o readOptions, keys Range, visit func(KV) bool,
+) (at Revision, err error) {
 	span := keys.toKeySpan()
 	keys.Prefix, keys.From, keys.To = "", span.Lo, span.Hi
 	takeKeys := func(message *wire) error {
@@ -227,7 +232,8 @@ func (r *Remote) sendTxn(ctx context.Context, call byte, t *Txn) (*wire, error) 
 	return r.callWrite(ctx, request)
 }
 
-// Update is [Store.Update]. Each read of f is a call to the server. If one fails, Update returns its error, whatever f does.
+// Update is [Store.Update]. Each read of f is a call to the server. If one fails, Update returns its error, whatever f
+// does.
 func (r *Remote) Update(ctx context.Context, f func(*Tx) error, opts ...WriteOption) (Revision, error) {
 	return runUpdate(ctx, r, f, opts)
 }
@@ -277,7 +283,8 @@ func (r *remoteReader) walkRange(keys Range, visit func(KV) bool) {
 	if r.readRevision() == 0 || r.err != nil {
 		return
 	}
-	if _, err := r.remote.fetchRange(r.ctx, r.at, keys, visit); err != nil { // visit may have recorded an error of its own
+	if _, err := r.remote.fetchRange(r.ctx, r.at, keys, visit); err != nil {
+		// visit may have recorded an error of its own.
 		r.err = err
 	}
 }

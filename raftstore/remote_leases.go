@@ -135,7 +135,9 @@ func (r *Remote) Campaign(ctx context.Context, name string, value []byte, opts .
 }
 
 // Lead is [Store.Lead].
-func (r *Remote) Lead(ctx context.Context, name string, value []byte, f func(context.Context, *Held) error, opts ...HoldOption) error {
+func (r *Remote) Lead(
+	ctx context.Context, name string, value []byte, f func(context.Context, *Held) error, opts ...HoldOption,
+) error {
 	return leadUntilDone(ctx, r, name, value, f, opts)
 }
 

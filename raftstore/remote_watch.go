@@ -9,8 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Watch is [Store.Watch]. If the server is lost it goes on with another, at the next revision, so no event is lost or repeated.
-// It sends Reset only if that revision has been compacted.
+// Watch is [Store.Watch]. If the server is lost it goes on with another, at the next revision, so no event is lost or
+// repeated. It sends Reset only if that revision has been compacted.
 func (r *Remote) Watch(ctx context.Context, keys Range, opts ...WatchOption) iter.Seq2[clusterparts.Event[KV], error] {
 	return func(yield func(clusterparts.Event[KV], error) bool) {
 		o, err := checkWatchArguments(keys, opts)
@@ -54,7 +54,12 @@ func (w *remoteWatch) sendEvent(ctx context.Context, event clusterparts.Event[KV
 func (w *remoteWatch) followFromSnapshot(ctx context.Context, read readOptions) error {
 	var sendErr error
 	at, err := w.remote.fetchRange(ctx, read, w.keys, func(kv KV) bool {
-		sendErr = w.sendEvent(ctx, clusterparts.Event[KV]{Op: clusterparts.Put, Key: kv.Key, Value: kv, Revision: kv.Mod})
+		sendErr = w.sendEvent(ctx, clusterparts.Event[KV]{
+			Op:       clusterparts.Put,
+			Key:      kv.Key,
+			Value:    kv,
+			Revision: kv.Mod,
+		})
 		return sendErr == nil
 	})
 	if err := errors.Join(err, sendErr); err != nil {
@@ -63,21 +68,22 @@ func (w *remoteWatch) followFromSnapshot(ctx context.Context, read readOptions) 
 	if err := w.sendEvent(ctx, clusterparts.Event[KV]{Op: clusterparts.Synced, Revision: at}); err != nil {
 		return err
 	}
-	return w.remote.followHistory(ctx, historyRequest{keys: w.keys}, at+1, w.progressRequests, func(batches []Batch) error {
-		for _, b := range batches {
-			for _, c := range b.Changes {
-				event := clusterparts.Event[KV]{Op: c.Op, Key: c.KV.Key, Revision: b.Revision}
-				if c.Op == clusterparts.Put {
-					event.Value = c.KV.clone()
+	return w.remote.followHistory(ctx, historyRequest{keys: w.keys}, at+1, w.progressRequests,
+		func(batches []Batch) error {
+			for _, b := range batches {
+				for _, c := range b.Changes {
+					event := clusterparts.Event[KV]{Op: c.Op, Key: c.KV.Key, Revision: b.Revision}
+					if c.Op == clusterparts.Put {
+						event.Value = c.KV.clone()
+					}
+					if err := w.sendEvent(ctx, event); err != nil {
+						return err
+					}
 				}
-				if err := w.sendEvent(ctx, event); err != nil {
-					return err
-				}
+				at = max(at, b.Revision)
 			}
-			at = max(at, b.Revision)
-		}
-		return w.sendEvent(ctx, clusterparts.Event[KV]{Op: clusterparts.Progress, Revision: at})
-	})
+			return w.sendEvent(ctx, clusterparts.Event[KV]{Op: clusterparts.Progress, Revision: at})
+		})
 }
 
 // History is [Store.History]. If the server is lost it goes on with another, at the next revision.
@@ -86,19 +92,20 @@ func (r *Remote) History(ctx context.Context, keys Range, from Revision, opts ..
 		var reported Revision
 		o, err := checkHistoryArguments(keys, from, opts)
 		if err == nil {
-			err = r.followHistory(ctx, historyRequest{keys, o.filter}, from, o.progressRequests, func(batches []Batch) error {
-				for _, b := range batches {
-					if err := ctx.Err(); err != nil {
-						return err
+			err = r.followHistory(ctx, historyRequest{keys, o.filter}, from, o.progressRequests,
+				func(batches []Batch) error {
+					for _, b := range batches {
+						if err := ctx.Err(); err != nil {
+							return err
+						}
+						b.Revision = max(b.Revision, reported) // progress of a server that is behind the last one
+						reported = b.Revision
+						if !yield(b.clone(), nil) {
+							return errEnough
+						}
 					}
-					b.Revision = max(b.Revision, reported) // progress of a server that is behind the last one
-					reported = b.Revision
-					if !yield(b.clone(), nil) {
-						return errEnough
-					}
-				}
-				return nil
-			})
+					return nil
+				})
 		}
 		if !errors.Is(err, errEnough) {
 			yield(Batch{}, err)

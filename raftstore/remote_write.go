@@ -48,7 +48,8 @@ type remoteWrite struct {
 	isInDoubt      bool // a copy with this ticket may have been applied, or may be yet
 }
 
-// callWrite is callServer for a call that changes the store. It sends the call again until a server has told its outcome.
+// callWrite is callServer for a call that changes the store. It sends the call again until a server has told its
+// outcome.
 func (r *Remote) callWrite(ctx context.Context, request *wire) (*wire, error) {
 	w := remoteWrite{remote: r, request: request, reply: readWire(nil)}
 	err := r.repeatCall(ctx, changesStore, func(s *rpc.Session) error { return w.send(ctx, s) })
@@ -94,7 +95,8 @@ func isOutcome(err error) bool {
 		return true
 	}
 	isStatus := func(status error) bool { return errors.Is(err, status) }
-	return slices.ContainsFunc([]error{ErrConflict, ErrNoLease, ErrLeaseTaken, ErrNotFound, ErrQuota, ErrFuture}, isStatus) ||
+	return slices.ContainsFunc([]error{ErrConflict, ErrNoLease, ErrLeaseTaken, ErrNotFound, ErrQuota, ErrFuture},
+		isStatus) ||
 		errors.As(err, new(*CompactedError))
 }
 

@@ -53,11 +53,19 @@ func TestHistoryInOpOrder(t *testing.T) {
 			t.Fatal(err)
 		}
 		mustPut(t, ctx, s, "a", "later")
-		check := func(when string, history func(context.Context, raftstore.Range, raftstore.Revision, ...raftstore.WatchOption) iter.Seq2[raftstore.Batch, error]) {
+		check := func(
+			when string,
+			history func(
+				context.Context, raftstore.Range, raftstore.Revision, ...raftstore.WatchOption,
+			) iter.Seq2[raftstore.Batch, error],
+		) {
 			for want, opts := range map[string][]raftstore.WatchOption{
-				"a b m/1 m/2 y z ": nil, "z m/1 m/2 y a b ": {raftstore.InOpOrder()}, "z y a b ": {raftstore.InOpOrder(), raftstore.NoDeletes()},
+				"a b m/1 m/2 y z ": nil,
+				"z m/1 m/2 y a b ": {raftstore.InOpOrder()},
+				"z y a b ":         {raftstore.InOpOrder(), raftstore.NoDeletes()},
 			} {
-				if got, err := firstBatch(history(ctx, raftstore.Range{}, result.Revision, opts...)); got != want || err != nil {
+				got, err := firstBatch(history(ctx, raftstore.Range{}, result.Revision, opts...))
+				if got != want || err != nil {
 					t.Errorf("%s: %q, %v; want %q", when, got, err, want)
 				}
 			}
@@ -95,7 +103,9 @@ func TestRestoreAndRecoverAdvanceTheRevision(t *testing.T) {
 				_, err = raftstore.RecoverWith(cfg, raftstore.RecoverOptions{AdvanceRevision: true})
 			} else {
 				cfg.FS = disk.New()
-				_, err = raftstore.RestoreWith(cfg, bytes.NewReader(backup.Bytes()), raftstore.RestoreOptions{AdvanceRevision: true})
+				_, err = raftstore.RestoreWith(cfg, bytes.NewReader(backup.Bytes()), raftstore.RestoreOptions{
+					AdvanceRevision: true,
+				})
 			}
 			if err != nil {
 				t.Fatal(err)
@@ -105,7 +115,8 @@ func TestRestoreAndRecoverAdvanceTheRevision(t *testing.T) {
 			if kv, err := s.Get(ctx, "k"); kv.Mod != kept || s.Revision() < seen+1e5 {
 				t.Errorf("%s: %+v, %v at revision %d; %d was given out", how, kv, err, s.Revision(), seen)
 			}
-			if _, err := firstBatch(s.History(ctx, raftstore.Range{}, seen+1)); !errors.As(err, new(*raftstore.CompactedError)) {
+			if _, err := firstBatch(s.History(ctx, raftstore.Range{}, seen+1)); !errors.As(err,
+				new(*raftstore.CompactedError)) {
 				t.Errorf("%s: resuming gives %v", how, err)
 			}
 			seen = mustPut(t, ctx, s, "lost", "")
@@ -126,13 +137,20 @@ func TestAdvanceRevision(t *testing.T) {
 			}
 			if e.Op == clusterparts.Synced {
 				remote := clientOf(t, c, "n0")
-				if err := errors.Join(remote.AdvanceRevision(ctx, 5000), remote.AdvanceRevision(ctx, 4000)); err != nil {
+				err := errors.Join(remote.AdvanceRevision(ctx, 5000), remote.AdvanceRevision(ctx, 4000))
+				if err != nil {
 					t.Fatal(err)
 				}
 			}
 		}
 		put := fmt.Sprint(clusterparts.Put, kept)
-		want := []string{put, fmt.Sprint(clusterparts.Synced, kept), fmt.Sprint(clusterparts.Reset, 0), put, fmt.Sprint(clusterparts.Synced, 5000)}
+		want := []string{
+			put,
+			fmt.Sprint(clusterparts.Synced, kept),
+			fmt.Sprint(clusterparts.Reset, 0),
+			put,
+			fmt.Sprint(clusterparts.Synced, 5000),
+		}
 		if next := mustPut(t, ctx, c.Any(), "k", "w"); next != 5001 || !slices.Equal(events, want) {
 			t.Errorf("the next revision is %d, and a watcher saw %q", next, events)
 		}

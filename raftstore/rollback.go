@@ -26,8 +26,8 @@ func (n *raftNode) ReportRollback(id datadir.NodeID, durable, last uint64) {
 	n.notices.Send(Notice{Kind: NoticeRolledBack, Peer: id.Name(), Err: err})
 }
 
-// handleRolledBack stops this node for good if its log is shorter than the leader knew it to be. Catching up would not be
-// enough: the node may have forgotten votes too.
+// handleRolledBack stops this node for good if its log is shorter than the leader knew it to be. Catching up would not
+// be enough: the node may have forgotten votes too.
 func (n *raftNode) handleRolledBack(body []byte, reply rpc.ReplyFunc) {
 	d := &codec.Decoder{B: body}
 	durable, last := d.Uint64(), n.raft.LastIndex()
@@ -35,5 +35,6 @@ func (n *raftNode) handleRolledBack(body []byte, reply rpc.ReplyFunc) {
 		reply(rpc.Refused, []byte("no entry is missing"))
 		return
 	}
-	n.life.stopOnFault(errors.Join(shortLogError(durable, last), n.dir.RecordVerdict(datadir.RolledBack))) // the hang-up is the reply
+	// The hang-up is the reply.
+	n.life.stopOnFault(errors.Join(shortLogError(durable, last), n.dir.RecordVerdict(datadir.RolledBack)))
 }

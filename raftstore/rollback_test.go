@@ -50,7 +50,8 @@ func TestRolledBackDirectory(t *testing.T) {
 			stopped := c.Node(name).Err()
 			c.Stop(name)
 			for _, err := range []error{stopped, c.TryRestart(name)} {
-				if !errors.Is(err, raftstore.ErrRolledBack) || !errors.Is(err, raftstore.ErrStorage) || !strings.Contains(err.Error(), "empty the directory") {
+				if !errors.Is(err, raftstore.ErrRolledBack) || !errors.Is(err, raftstore.ErrStorage) ||
+					!strings.Contains(err.Error(), "empty the directory") {
 					t.Fatalf("%s: %v", role, err)
 				}
 			}
@@ -59,7 +60,14 @@ func TestRolledBackDirectory(t *testing.T) {
 			}
 			network := memnet.New(memnet.Config{})
 			t.Cleanup(func() { _ = network.Close() })
-			refused := raftstore.Config{Name: name, Dir: "data", FS: c.Disk(name), Network: network.Host("alone"), Listen: ":7000", Advertise: "alone:7000"}
+			refused := raftstore.Config{
+				Name:      name,
+				Dir:       "data",
+				FS:        c.Disk(name),
+				Network:   network.Host("alone"),
+				Listen:    ":7000",
+				Advertise: "alone:7000",
+			}
 			c.Wipe(name)
 			c.Restart(name)
 			wantValue(t, ctx, c.Node(name), "k", "v")

@@ -13,8 +13,9 @@ var (
 	maxEntryVersionOf = func(string) uint16 { return mvcc.EntryVersion } // by node name
 )
 
-// settingsReplicator makes the leader log what all nodes must agree on: the version of log entries, the quota and the history
-// limit, and the periodic marker for the consistency check. Only the leader proposes these, so they never conflict.
+// settingsReplicator makes the leader log what all nodes must agree on: the version of log entries, the quota and the
+// history limit, and the periodic marker for the consistency check. Only the leader proposes these, so they never
+// conflict.
 type settingsReplicator struct {
 	node    *raftNode
 	queue   *proposals.Queue
@@ -25,8 +26,8 @@ type settingsReplicator struct {
 	pending       <-chan struct{} // closed when its last proposal has an outcome
 }
 
-// replicateSettings proposes the next operation that is due, if this node leads. It compares with the applied state each time,
-// so a proposal that had no effect is repeated. runPeerLoop calls it on each pass.
+// replicateSettings proposes the next operation that is due, if this node leads. It compares with the applied state
+// each time, so a proposal that had no effect is repeated. runPeerLoop calls it on each pass.
 func (r *settingsReplicator) replicateSettings(now time.Time) {
 	if _, ok := r.node.ReadyTerm(); !ok {
 		r.lastHashCheck = now
@@ -43,7 +44,10 @@ func (r *settingsReplicator) replicateSettings(now time.Time) {
 		}
 	}
 	common, v := r.commonVersion(), r.node.fsm.View()
-	op := v.NextConfigOp(common, mvcc.Settings{Quota: uint64(r.node.cfg.Quota), History: uint64(r.node.cfg.HistoryBytes)})
+	op := v.NextConfigOp(common, mvcc.Settings{
+		Quota:   uint64(r.node.cfg.Quota),
+		History: uint64(r.node.cfg.HistoryBytes),
+	})
 	if common > v.Version {
 		r.logRaise(common)
 	} else if op == nil && v.Version >= mvcc.SettingsVersion && now.Sub(r.lastHashCheck) >= hashCheckInterval {
@@ -67,7 +71,8 @@ func (r *settingsReplicator) logRaise(version uint16) {
 	r.node.log.Info("all nodes support a higher version of log entries", "version", version)
 }
 
-// beginTerm proposes a leader's first entry. The version is raised before it, so that a new cluster has all features once it is ready.
+// beginTerm proposes a leader's first entry. The version is raised before it, so that a new cluster has all features
+// once it is ready.
 func (r *settingsReplicator) beginTerm() {
 	if common := r.commonVersion(); common > r.node.fsm.View().Version {
 		r.logRaise(common)

@@ -44,7 +44,10 @@ func TestQuota(t *testing.T) {
 			}
 		}
 		del := raftstore.Op{Kind: raftstore.DeleteKey, Key: "k1"}
-		full := raftstore.Op{Kind: raftstore.Nested, Txn: &raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k2"}}}}
+		full := raftstore.Op{
+			Kind: raftstore.Nested,
+			Txn:  &raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k2"}}},
+		}
 		if _, err := s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{del, full}}); !errors.Is(err, raftstore.ErrQuota) {
 			t.Errorf("a nested put: %v", err)
 		}
@@ -62,7 +65,11 @@ func TestQuota(t *testing.T) {
 			t.Error(err)
 		}
 		// Puts in the branch that is not taken do not matter.
-		res, err := s.Txn(ctx, raftstore.Txn{If: []raftstore.Cond{raftstore.Absent("k0")}, Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "x"}}, Else: []raftstore.Op{del}})
+		res, err := s.Txn(ctx, raftstore.Txn{
+			If:   []raftstore.Cond{raftstore.Absent("k0")},
+			Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "x"}},
+			Else: []raftstore.Op{del},
+		})
 		if err != nil || res.Results[0].Count != 1 {
 			t.Error(res, err)
 		}
@@ -168,7 +175,8 @@ func TestLeadOverQuota(t *testing.T) {
 			empty()
 			<-leads
 			fill()
-			if _, _, err := s.DeleteRange(ctx, raftstore.Range{Prefix: "boss/"}); err != nil { // it loses, and has no room
+			if _, _, err := s.DeleteRange(ctx, raftstore.Range{Prefix: "boss/"}); err != nil {
+				// It loses, and has no room.
 				t.Fatal(err)
 			}
 		}
@@ -223,7 +231,9 @@ func TestOlderVersion(t *testing.T) {
 	})
 	raftstore.SetHashCheckInterval(t, 5*time.Second)
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
-		c := raftstoretest.New(t, 3, raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.Quota, cfg.SnapshotBytes = 1<<30, 4<<10 }))
+		c := raftstoretest.New(t, 3, raftstoretest.Configure(func(cfg *raftstore.Config) {
+			cfg.Quota, cfg.SnapshotBytes = 1<<30, 4<<10
+		}))
 		versions := func(want uint16) bool {
 			for _, s := range c.Stores() {
 				if raftstore.EntryVersion(s) != want {

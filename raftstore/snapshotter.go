@@ -12,8 +12,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/fsm"
 )
 
-// snapshotter maintains the data directory: it triggers snapshots, which truncate the log, and checks that the directory is
-// still in place.
+// snapshotter maintains the data directory: it triggers snapshots, which truncate the log, and checks that the
+// directory is still in place.
 type snapshotter struct {
 	node        *raftNode
 	minLogBytes atomic.Int64 // Config.SnapshotBytes; tests change it
@@ -54,8 +54,8 @@ func (s *snapshotter) runSnapshotLoop() {
 	}
 }
 
-// snapshotIfDue takes a snapshot once the log has grown by SnapshotBytes and by half the size of the state. Half, because at
-// startup replaying a key from the log takes several times as long as loading it from a snapshot.
+// snapshotIfDue takes a snapshot once the log has grown by SnapshotBytes and by half the size of the state. Half,
+// because at startup replaying a key from the log takes several times as long as loading it from a snapshot.
 func (s *snapshotter) snapshotIfDue() {
 	n := s.node
 	stats, servers := n.fsm.Stats(), n.raftServers()
@@ -82,8 +82,8 @@ func (s *snapshotter) snapshotIfDue() {
 	}
 }
 
-// isSnapshotDue applies the threshold, with two exceptions for followers that need this node's snapshot. A corrupt one is
-// replaced, and while one is being sent the log after it is kept, within a bound.
+// isSnapshotDue applies the threshold, with two exceptions for followers that need this node's snapshot. A corrupt one
+// is replaced, and while one is being sent the log after it is kept, within a bound.
 func (s *snapshotter) isSnapshotDue(logBytes, threshold int64) bool {
 	n := s.node
 	if n.dir.Snapshots.NeedsReplacement() && time.Since(s.replacedAt) >= 10*n.cfg.HeartbeatTimeout {

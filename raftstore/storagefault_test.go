@@ -138,8 +138,8 @@ func TestStorageFaultInElection(t *testing.T) {
 	}
 }
 
-// A returning node first stores the new term, and a fault there stops it. That write happens on Raft's main loop, never on
-// the goroutine that handles heartbeats.
+// A returning node first stores the new term, and a fault there stops it. That write happens on Raft's main loop, never
+// on the goroutine that handles heartbeats.
 func TestStorageFaultOnReturn(t *testing.T) {
 	for seed := range seeds(t, 10) {
 		inVirtualTime(t, func(t *testing.T, ctx context.Context) {

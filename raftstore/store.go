@@ -14,8 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/fsm"
 )
 
-// Store is one node of a cluster: a replica of the state, and the means to change it. All methods work on every node and
-// are safe for concurrent use.
+// Store is one node of a cluster: a replica of the state, and the means to change it. All methods work on every node
+// and are safe for concurrent use.
 type Store struct {
 	life *lifecycle
 	node *raftNode
@@ -35,20 +35,22 @@ type Store struct {
 
 // Open starts a node from its directory and returns once it listens. [Store.WaitReady] waits for the cluster.
 //
-// Errors: joined *clusterparts.FieldErrors for the Config; ErrDirInUse, ErrForeignDir, ErrRecovering, ErrVersion or ErrStorage
-// for the directory, with a *wal.CorruptError if a file is damaged; ErrListen, possibly with ErrAddrInUse, for the address.
-// On error nothing stays open.
+// Errors: joined *clusterparts.FieldErrors for the Config; ErrDirInUse, ErrForeignDir, ErrRecovering, ErrVersion or
+// ErrStorage for the directory, with a *wal.CorruptError if a file is damaged; ErrListen, possibly with ErrAddrInUse,
+// for the address. On error nothing stays open.
 func Open(cfg Config) (*Store, error) { return OpenWith(cfg, OpenOptions{}) }
 
 // OpenOptions are the options of [OpenWith].
 type OpenOptions struct {
-	// CheckClients lets the store's contents decide whether this node serves package client, in addition to Config.Permissions.
-	// If it returns an error, the client's call or watch fails with ErrDenied and that text. It should read with [Local], and be quick:
-	// it is called concurrently, several times for a call and once for each batch of a watch, and possibly before OpenWith returns.
+	// CheckClients lets the store's contents decide whether this node serves package client, in addition to
+	// Config.Permissions. If it returns an error, the client's call or watch fails with ErrDenied and that text. It
+	// should read with [Local], and be quick: it is called concurrently, several times for a call and once for each
+	// batch of a watch, and possibly before OpenWith returns.
 	//
-	// A client reads nothing that was written after the change that shuts it out, and no write is applied that it begins after that
-	// change was acknowledged. For this the node asks the leader before each of a client's writes, which adds a round trip.
-	// Peers are not checked: who may join as a node is up to Config.TLS and Config.Permissions. Default: no check.
+	// A client reads nothing that was written after the change that shuts it out, and no write is applied that it
+	// begins after that change was acknowledged. For this the node asks the leader before each of a client's writes,
+	// which adds a round trip. Peers are not checked: who may join as a node is up to Config.TLS and
+	// Config.Permissions. Default: no check.
 	CheckClients func(ctx context.Context, s *Store) error
 }
 
@@ -141,9 +143,9 @@ func (s *Store) tearDownParts() {
 	s.node.notices.Close()
 }
 
-// Close stops the node immediately. It returns once all files and connections are closed, Raft has stopped, and the store's
-// goroutines have ended; a few idle goroutines of Raft's transport exit just afterwards. It returns an error only if closing
-// the files failed.
+// Close stops the node immediately. It returns once all files and connections are closed, Raft has stopped, and the
+// store's goroutines have ended; a few idle goroutines of Raft's transport exit just afterwards. It returns an error
+// only if closing the files failed.
 func (s *Store) Close() error {
 	s.life.beginStop(errClosed)
 	<-s.done
@@ -153,8 +155,8 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// Shutdown sends its clients to other nodes, transfers leadership if this node leads and there is another voter, and then closes
-// the store. If ctx ends first it closes immediately. The node remains a member and is expected to return.
+// Shutdown sends its clients to other nodes, transfers leadership if this node leads and there is another voter, and
+// then closes the store. If ctx ends first it closes immediately. The node remains a member and is expected to return.
 func (s *Store) Shutdown(ctx context.Context) error {
 	patience := s.node.rpcTimeout()
 	if deadline, ok := ctx.Deadline(); ok {
@@ -186,8 +188,9 @@ func (s *Store) Err() error {
 // Addr returns the address on which the node listens, which may be a wildcard. Tell peers [Store.Advertised].
 func (s *Store) Addr() netip.AddrPort { return s.node.rpc.Addr() }
 
-// Advertised returns the address at which peers reach the node, for [Peer.Addr] or an offer in package membership. It is never
-// a wildcard, and never has port 0. If [Config.Advertise] is a host name it is the zero AddrPort: use [Store.AdvertisedHost].
+// Advertised returns the address at which peers reach the node, for [Peer.Addr] or an offer in package membership. It
+// is never a wildcard, and never has port 0. If [Config.Advertise] is a host name it is the zero AddrPort: use
+// [Store.AdvertisedHost].
 func (s *Store) Advertised() netip.AddrPort {
 	a, _ := netip.ParseAddrPort(s.AdvertisedHost())
 	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
@@ -196,10 +199,11 @@ func (s *Store) Advertised() netip.AddrPort {
 // AdvertisedHost is [Store.Advertised] as host:port, where host may be a name, for [Config.Join] or [Peer.Host].
 func (s *Store) AdvertisedHost() string { return s.node.rpc.Advertise() }
 
-// WaitReady blocks until the node can serve linearizable reads and writes: its cluster has a leader, and it has caught up.
+// WaitReady blocks until the node can serve linearizable reads and writes: its cluster has a leader, and it has caught
+// up.
 //
-// Errors: the reason why the store stopped, or ctx's error joined with ErrNoLeader. The latter also matches ErrCertificate,
-// ErrCluster or ErrVersion if a recent connection to a peer was refused for that reason.
+// Errors: the reason why the store stopped, or ctx's error joined with ErrNoLeader. The latter also matches
+// ErrCertificate, ErrCluster or ErrVersion if a recent connection to a peer was refused for that reason.
 func (s *Store) WaitReady(ctx context.Context) error {
 	_, err := s.reads.linearizableView(ctx)
 	if !errors.Is(err, ErrNoLeader) {

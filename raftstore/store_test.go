@@ -152,14 +152,23 @@ func TestOpenFails(t *testing.T) {
 	}
 	defer l.Close()
 	dir := t.TempDir()
-	if _, err := raftstore.Open(raftstore.Config{Name: "a", Dir: dir, Listen: l.Addr().String()}); !errors.Is(err, raftstore.ErrAddrInUse) || !errors.Is(err, raftstore.ErrListen) {
+	if _, err := raftstore.Open(raftstore.Config{
+		Name:   "a",
+		Dir:    dir,
+		Listen: l.Addr().String(),
+	}); !errors.Is(err, raftstore.ErrAddrInUse) || !errors.Is(err, raftstore.ErrListen) {
 		t.Errorf("a port in use: %v", err)
 	}
-	if _, err := raftstore.Open(raftstore.Config{Name: "a", Dir: dir, Listen: "192.0.2.1:0"}); !errors.Is(err, raftstore.ErrListen) || errors.Is(err, raftstore.ErrAddrInUse) {
+	if _, err := raftstore.Open(raftstore.Config{
+		Name:   "a",
+		Dir:    dir,
+		Listen: "192.0.2.1:0",
+	}); !errors.Is(err, raftstore.ErrListen) || errors.Is(err, raftstore.ErrAddrInUse) {
 		t.Errorf("an address that is not here: %v", err)
 	}
 	for _, cfg := range []raftstore.Config{{Name: "b", Dir: dir}, {Name: "a", Dir: dir, Cluster: "other"}} {
-		if _, err := raftstore.Open(cfg); !errors.Is(err, raftstore.ErrForeignDir) || errors.Is(err, raftstore.ErrStorage) {
+		_, err := raftstore.Open(cfg)
+		if !errors.Is(err, raftstore.ErrForeignDir) || errors.Is(err, raftstore.ErrStorage) {
 			t.Errorf("another node's directory: %v", err)
 		}
 	}
@@ -167,7 +176,10 @@ func TestOpenFails(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := raftstore.Open(raftstore.Config{Name: "a", Dir: filepath.Join(file, "x")}); !errors.Is(err, raftstore.ErrStorage) {
+	if _, err := raftstore.Open(raftstore.Config{
+		Name: "a",
+		Dir:  filepath.Join(file, "x"),
+	}); !errors.Is(err, raftstore.ErrStorage) {
 		t.Errorf("a directory that cannot be made: %v", err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "node"), []byte("garbage"), 0o600); err != nil {
@@ -193,7 +205,11 @@ func TestOpenFails(t *testing.T) {
 			break
 		}
 	}
-	if _, err := raftstore.Open(raftstore.Config{Name: "a", Dir: dir, BootstrapExpect: 1}); !errors.Is(err, raftstore.ErrStorage) {
+	if _, err := raftstore.Open(raftstore.Config{
+		Name:            "a",
+		Dir:             dir,
+		BootstrapExpect: 1,
+	}); !errors.Is(err, raftstore.ErrStorage) {
 		t.Errorf("a rotten log: %v", err)
 	}
 }
@@ -220,7 +236,8 @@ func TestErrAfterDone(t *testing.T) {
 
 // A store that has stopped waits for nothing.
 func TestStoppedWaitsForNothing(t *testing.T) {
-	formed, alone := openStore(t, raftstore.Config{Name: "a", BootstrapExpect: 1}), openStore(t, raftstore.Config{Name: "b"})
+	formed := openStore(t, raftstore.Config{Name: "a", BootstrapExpect: 1})
+	alone := openStore(t, raftstore.Config{Name: "b"})
 	if err := formed.WaitReady(timeoutContext(t, realTimeout)); err != nil {
 		t.Fatal(err)
 	}
@@ -243,7 +260,8 @@ func TestWaitReadySaysWhy(t *testing.T) {
 		c := raftstoretest.New(t, 1)
 		other := c.Add(func(cfg *raftstore.Config) { cfg.Cluster = "another" })
 		err := c.Node(other).WaitReady(timeoutContext(t, 10*time.Second))
-		if !errors.Is(err, raftstore.ErrNoLeader) || !errors.Is(err, raftstore.ErrCluster) || errors.Is(err, raftstore.ErrCertificate) {
+		if !errors.Is(err, raftstore.ErrNoLeader) || !errors.Is(err, raftstore.ErrCluster) ||
+			errors.Is(err, raftstore.ErrCertificate) {
 			t.Error(err)
 		}
 		if n := c.Node(other).Stats().RefusedClusters; n == 0 {

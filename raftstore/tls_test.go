@@ -50,7 +50,12 @@ func TestTLS(t *testing.T) {
 	var join []string
 	for i := range 3 {
 		name := fmt.Sprint("n", i)
-		s := openStore(t, raftstore.Config{Name: name, BootstrapExpect: 3, Join: join, TLS: tlsConfigFor(t, good, name)})
+		s := openStore(t, raftstore.Config{
+			Name:            name,
+			BootstrapExpect: 3,
+			Join:            join,
+			TLS:             tlsConfigFor(t, good, name),
+		})
 		stores = append(stores, s)
 		join = append(join, s.Addr().String())
 	}
@@ -69,8 +74,8 @@ func TestTLS(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "certificate required") {
 		t.Errorf("somebody without a certificate: %v", err)
 	}
-	// Three nodes must be refused: one from another authority, one without TLS, and one with another node's certificate,
-	// which GetConfigForClient hides from validation.
+	// Three nodes must be refused: one from another authority, one without TLS, and one with another node's
+	// certificate, which GetConfigForClient hides from validation.
 	thief := tlsConfigFor(t, good, "n0")
 	strangers := map[string]*raftstore.Store{
 		"foreign": openStore(t, raftstore.Config{Name: "foreign", Join: join, TLS: tlsConfigFor(t, foreign, "foreign")}),
@@ -85,7 +90,8 @@ func TestTLS(t *testing.T) {
 			err = s.WaitReady(timeoutContext(t, 100*time.Millisecond))
 			return err == nil || errors.Is(err, raftstore.ErrCertificate)
 		})
-		if !errors.Is(err, raftstore.ErrNoLeader) || !errors.Is(err, raftstore.ErrCertificate) || s.Stats().Cluster != "" {
+		if !errors.Is(err, raftstore.ErrNoLeader) || !errors.Is(err, raftstore.ErrCertificate) ||
+			s.Stats().Cluster != "" {
 			t.Errorf("%s: %v, cluster %q", name, err, s.Stats().Cluster)
 		}
 		if got := s.Stats().RefusedCertificates; got == 0 {
@@ -137,7 +143,8 @@ func TestCertificatesReplaced(t *testing.T) {
 				issue(by, cfg.Name)
 				in := func(ext string) string { return filepath.Join(dir, cfg.Name+ext) }
 				var err error
-				cfg.TLS, err = raftstore.LoadTLS(in(".crt"), in(".key"), filepath.Join(dir, "ca.crt"), slog.New(slog.NewTextHandler(log, nil)))
+				cfg.TLS, err = raftstore.LoadTLS(in(".crt"), in(".key"), filepath.Join(dir, "ca.crt"),
+					slog.New(slog.NewTextHandler(log, nil)))
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -198,7 +205,8 @@ func TestBadTLS(t *testing.T) {
 	shared := tlsConfigFor(t, a, "shared")
 	shared.ServerName = "shared"
 	openStore(t, raftstore.Config{Name: "n", TLS: shared})
-	if _, err := raftstore.LoadTLS("/nonexistent", "/nonexistent", "/nonexistent", nil); !errors.Is(err, os.ErrNotExist) {
+	_, err := raftstore.LoadTLS("/nonexistent", "/nonexistent", "/nonexistent", nil)
+	if !errors.Is(err, os.ErrNotExist) {
 		t.Error(err)
 	}
 }

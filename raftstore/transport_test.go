@@ -105,8 +105,8 @@ func TestDeposedLeaderCommitsNothing(t *testing.T) {
 	})
 }
 
-// A heartbeat from a later term must not make a leader append entries in that term, where they would collide with the new
-// leader's.
+// A heartbeat from a later term must not make a leader append entries in that term, where they would collide with the
+// new leader's.
 func TestHeartbeatOfALaterTerm(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 3)

@@ -23,8 +23,8 @@ const (
 	Greater
 )
 
-// Cond is a condition on a key, or on every key of a range; an empty range counts as one absent key. An absent key has 0 in
-// each field, so Cond{Key: k} holds if k does not exist.
+// Cond is a condition on a key, or on every key of a range; an empty range counts as one absent key. An absent key has
+// 0 in each field, so Cond{Key: k} holds if k does not exist.
 type Cond struct {
 	Key    string
 	Range  *Range // instead of Key; without Limit
@@ -60,17 +60,18 @@ type Op struct {
 	Range     *Range // instead of Key, for GetKey and (without Limit) DeleteKey
 	Query     *Query // GetKey: instead of Key and Range
 	Value     []byte
-	Lease     LeaseID  // PutKey: attach to this lease
-	Prev      bool     // PutKey, DeleteKey: return the previous keys and values
-	Keep      bool     // PutKey: keep the key's value; the key must exist
-	KeepLease bool     // PutKey: keep the key's lease; the key must exist
-	At        Revision // GetKey: read at this revision; 0 reads the current state, including the transaction's earlier writes
-	Txn       *Txn     // Nested
+	Lease     LeaseID // PutKey: attach to this lease
+	Prev      bool    // PutKey, DeleteKey: return the previous keys and values
+	Keep      bool    // PutKey: keep the key's value; the key must exist
+	KeepLease bool    // PutKey: keep the key's lease; the key must exist
+	// GetKey: read at this revision; 0 reads the current state, including the transaction's earlier writes.
+	At  Revision
+	Txn *Txn // Nested
 }
 
-// Txn is an atomic transaction: Then runs if all conditions hold, and Else otherwise. All conditions, including nested ones,
-// are evaluated on the state before the transaction, while reads see its earlier writes. A key can be written only once. All
-// writes get the same revision.
+// Txn is an atomic transaction: Then runs if all conditions hold, and Else otherwise. All conditions, including nested
+// ones, are evaluated on the state before the transaction, while reads see its earlier writes. A key can be written
+// only once. All writes get the same revision.
 type Txn struct {
 	If   []Cond
 	Then []Op

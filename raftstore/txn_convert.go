@@ -73,11 +73,16 @@ func (t *Txn) convertAtDepth(path string, depth int, bad func(path, reason strin
 			field = mvcc.Unchanged
 		case c.Field > Value:
 			bad(at("Field"), "is unknown")
-		case c.Field != Value && len(c.Bytes) > 0 || c.Field == Value && c.Number != 0: // would silently compare with zero
+		case c.Field != Value && len(c.Bytes) > 0 || c.Field == Value && c.Number != 0:
+			// Would silently compare with zero.
 			bad(at("Field"), "must be Value to compare Bytes, and another field to compare Number")
 		}
 		e.Conds = append(e.Conds, mvcc.Cond{
-			Field: field, Is: mvcc.Compare(c.Is), Span: keyOrRangeSpan(c.Key, c.Range, false, at, bad), Number: c.Number, Bytes: c.Bytes,
+			Field:  field,
+			Is:     mvcc.Compare(c.Is),
+			Span:   keyOrRangeSpan(c.Key, c.Range, false, at, bad),
+			Number: c.Number,
+			Bytes:  c.Bytes,
 		})
 	}
 	e.Then = convertOps(t.Then, path+"Then", depth, bad)

@@ -24,7 +24,8 @@ func TestConditions(t *testing.T) {
 		fails(err)
 		_, err = s.Put(ctx, "k", nil, raftstore.IfRevision(rev+1))
 		fails(err)
-		rev = mustPut(t, ctx, s, "k", "2", raftstore.IfRevision(rev), raftstore.If(raftstore.Exists("k"), raftstore.Absent("x")))
+		rev = mustPut(t, ctx, s, "k", "2", raftstore.IfRevision(rev),
+			raftstore.If(raftstore.Exists("k"), raftstore.Absent("x")))
 		_, err = s.Delete(ctx, "k", raftstore.If(raftstore.Exists("x")))
 		fails(err)
 		_, _, err = s.DeleteRange(ctx, raftstore.Range{}, raftstore.If(raftstore.Exists("x")))
@@ -40,13 +41,17 @@ func TestTxn(t *testing.T) {
 		mustPut(t, ctx, s, "a", "1")
 		all := raftstore.Range{}
 		res, err := s.Txn(ctx, raftstore.Txn{
-			If: []raftstore.Cond{{Key: "a", Field: raftstore.Value, Bytes: []byte("1")}, {Key: "b", Field: raftstore.Version, Number: 0}},
+			If: []raftstore.Cond{
+				{Key: "a", Field: raftstore.Value, Bytes: []byte("1")},
+				{Key: "b", Field: raftstore.Version, Number: 0},
+			},
 			Then: []raftstore.Op{
 				{Kind: raftstore.PutKey, Key: "b", Value: []byte("2")},
 				{Kind: raftstore.PutKey, Key: "a", Value: []byte("3"), Prev: true},
 				{Kind: raftstore.GetKey, Range: &raftstore.Range{Limit: 1, KeysOnly: true}},
 				{Kind: raftstore.Nested, Txn: &raftstore.Txn{
-					If:   []raftstore.Cond{{Key: "b", Field: raftstore.Version, Is: raftstore.Greater}}, // as it was before
+					// As it was before.
+					If:   []raftstore.Cond{{Key: "b", Field: raftstore.Version, Is: raftstore.Greater}},
 					Then: []raftstore.Op{{Kind: raftstore.GetKey, Key: "a"}},
 					Else: []raftstore.Op{{Kind: raftstore.GetKey, Key: "b"}, {Kind: raftstore.DeleteKey, Key: "none"}},
 				}},
@@ -59,13 +64,17 @@ func TestTxn(t *testing.T) {
 		if r := res.Results[1].KVs; len(r) != 1 || string(r[0].Value) != "1" {
 			t.Errorf("what was there before: %+v", r)
 		}
-		if r := res.Results[2]; r.Count != 2 || len(r.KVs) != 1 || r.KVs[0].Key != "a" || r.KVs[0].Value != nil || r.KVs[0].Mod != 3 {
+		r := res.Results[2]
+		if r.Count != 2 || len(r.KVs) != 1 || r.KVs[0].Key != "a" || r.KVs[0].Value != nil || r.KVs[0].Mod != 3 {
 			t.Errorf("a read inside: %+v", r)
 		}
 		if n := res.Results[3].Txn; n.Succeeded || len(n.Results) != 2 || string(n.Results[0].KVs[0].Value) != "2" {
 			t.Errorf("a nested one: %+v", n)
 		}
-		res, err = s.Txn(ctx, raftstore.Txn{If: []raftstore.Cond{raftstore.Absent("a")}, Else: []raftstore.Op{{Kind: raftstore.DeleteKey, Range: &all}}})
+		res, err = s.Txn(ctx, raftstore.Txn{
+			If:   []raftstore.Cond{raftstore.Absent("a")},
+			Else: []raftstore.Op{{Kind: raftstore.DeleteKey, Range: &all}},
+		})
 		if err != nil || res.Succeeded || res.Results[0].Count != 2 || res.Revision != 4 {
 			t.Errorf("%+v, %v", res, err)
 		}
@@ -74,7 +83,9 @@ func TestTxn(t *testing.T) {
 			t.Fatal(err)
 		}
 		mustPut(t, ctx, s, "k", "v")
-		res, err = s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k", Lease: l.ID(), Keep: true}}})
+		res, err = s.Txn(ctx, raftstore.Txn{
+			Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k", Lease: l.ID(), Keep: true}},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -90,8 +101,12 @@ func TestTxn(t *testing.T) {
 			want []string
 		}{
 			"empty keys": {raftstore.Txn{If: []raftstore.Cond{{}}, Then: []raftstore.Op{{Kind: raftstore.PutKey}}}, []string{"If[0].Key", "Then[0].Key"}},
-			"not compared": {raftstore.Txn{If: []raftstore.Cond{{Key: "k", Bytes: []byte("v")}, {Key: "k", Field: raftstore.Value, Number: 1}}},
-				[]string{"If[0].Field", "If[1].Field"}},
+			"not compared": {
+				raftstore.Txn{
+					If: []raftstore.Cond{{Key: "k", Bytes: []byte("v")}, {Key: "k", Field: raftstore.Value, Number: 1}},
+				},
+				[]string{"If[0].Field", "If[1].Field"},
+			},
 			"unknown":     {raftstore.Txn{If: []raftstore.Cond{{Key: "k", Field: 99, Is: 99}}, Else: []raftstore.Op{{Kind: 77}}}, []string{"If[0].Field", "If[0].Is", "Else[0].Kind"}},
 			"put twice":   {raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k"}, {Kind: raftstore.PutKey, Key: "k"}}}, []string{"Then[1].Key"}},
 			"put deleted": {raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.DeleteKey, Range: &all}, {Kind: raftstore.PutKey, Key: "k"}}}, []string{"Then[1].Key"}},
@@ -110,7 +125,8 @@ func TestTxn(t *testing.T) {
 				t.Errorf("%s: refused %q, want %q: %v", name, got, c.want, err)
 			}
 		}
-		if _, err := s.Put(ctx, "k", make([]byte, 2<<20)); !errors.Is(err, raftstore.ErrTooLarge) || !strings.Contains(err.Error(), "1048576 at most") {
+		if _, err := s.Put(ctx, "k", make([]byte, 2<<20)); !errors.Is(err, raftstore.ErrTooLarge) ||
+			!strings.Contains(err.Error(), "1048576 at most") {
 			t.Errorf("too large: %v", err)
 		}
 		mustPut(t, ctx, s, "k", string(make([]byte, 1<<19)))
@@ -131,7 +147,10 @@ func TestTxnChecks(t *testing.T) {
 			return raftstore.Op{Kind: raftstore.GetKey, Key: "k", At: r}
 		}
 		res, err := s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{
-			{Kind: raftstore.PutKey, Key: "k", Value: []byte("newer"), Lease: l.ID()}, at(2), at(3), {Kind: raftstore.GetKey, Key: "k"},
+			{Kind: raftstore.PutKey, Key: "k", Value: []byte("newer"), Lease: l.ID()},
+			at(2),
+			at(3),
+			{Kind: raftstore.GetKey, Key: "k"},
 		}})
 		if err != nil {
 			t.Fatal(err)
@@ -141,7 +160,12 @@ func TestTxnChecks(t *testing.T) {
 				t.Errorf("read %d: %+v, want %s", i, got, want)
 			}
 		}
-		res, err = s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k", Value: []byte("x"), KeepLease: true}, {Kind: raftstore.GetKey, Key: "k"}}})
+		res, err = s.Txn(ctx, raftstore.Txn{
+			Then: []raftstore.Op{
+				{Kind: raftstore.PutKey, Key: "k", Value: []byte("x"), KeepLease: true},
+				{Kind: raftstore.GetKey, Key: "k"},
+			},
+		})
 		if err != nil || res.Results[1].KVs[0].Lease != l.ID() || string(res.Results[1].KVs[0].Value) != "x" {
 			t.Errorf("kept its lease: %+v, %v", res, err)
 		}
@@ -152,7 +176,10 @@ func TestTxnChecks(t *testing.T) {
 		absent := raftstore.Op{Kind: raftstore.PutKey, Key: "absent", Keep: true}
 		noLease := raftstore.Op{Kind: raftstore.PutKey, Key: "absent", KeepLease: false, Keep: true, Lease: 77}
 		nested := func(o raftstore.Op) raftstore.Op {
-			return raftstore.Op{Kind: raftstore.Nested, Txn: &raftstore.Txn{Then: []raftstore.Op{o}, Else: []raftstore.Op{absent}}}
+			return raftstore.Op{
+				Kind: raftstore.Nested,
+				Txn:  &raftstore.Txn{Then: []raftstore.Op{o}, Else: []raftstore.Op{absent}},
+			}
 		}
 		var compacted *raftstore.CompactedError
 		for i, c := range []struct {
@@ -169,11 +196,13 @@ func TestTxnChecks(t *testing.T) {
 			{[]raftstore.Op{wrote, nested(at(2))}, nil},
 		} {
 			_, err := s.Txn(ctx, raftstore.Txn{Then: c.ops})
-			if c.want == nil && (!errors.As(err, &compacted) || compacted.Oldest != 3) || c.want != nil && !errors.Is(err, c.want) {
+			if c.want == nil && (!errors.As(err, &compacted) || compacted.Oldest != 3) ||
+				c.want != nil && !errors.Is(err, c.want) {
 				t.Errorf("%d: %v, want %v", i, err, c.want)
 			}
 		}
-		if res, err := s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{at(3)}}); err != nil || string(res.Results[0].KVs[0].Value) != "new" {
+		if res, err := s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{at(3)}}); err != nil ||
+			string(res.Results[0].KVs[0].Value) != "new" {
 			t.Errorf("at the compacted revision: %+v, %v", res, err)
 		}
 		if s.Revision() != before {
@@ -189,8 +218,10 @@ func TestTxnChecks(t *testing.T) {
 			}
 		}
 		_, err = s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{
-			{Kind: raftstore.PutKey, Key: "a", Keep: true, Value: []byte("v")}, {Kind: raftstore.PutKey, Key: "b", KeepLease: true, Lease: 1},
-			{Kind: raftstore.PutKey, Key: "c", At: 1}, {Kind: raftstore.GetKey, Key: "c", Query: &raftstore.Query{}},
+			{Kind: raftstore.PutKey, Key: "a", Keep: true, Value: []byte("v")},
+			{Kind: raftstore.PutKey, Key: "b", KeepLease: true, Lease: 1},
+			{Kind: raftstore.PutKey, Key: "c", At: 1},
+			{Kind: raftstore.GetKey, Key: "c", Query: &raftstore.Query{}},
 		}})
 		want := []string{"Then[2].At", "Then[3].Query", "Then[0].Value", "Then[1].Lease"}
 		if got := fieldErrorPaths(err); !slices.Equal(got, want) {
@@ -204,7 +235,12 @@ func TestHoldsDecidesAsATxn(t *testing.T) {
 		mustPut(t, ctx, s, "a", "1")
 		at := mustPut(t, ctx, s, "b", "2")
 		decided := map[bool][][]raftstore.Cond{}
-		for _, keys := range []raftstore.Cond{{Key: "a"}, {Key: "absent"}, {Range: &raftstore.Range{}}, {Range: &raftstore.Range{Prefix: "x"}}} {
+		for _, keys := range []raftstore.Cond{
+			{Key: "a"},
+			{Key: "absent"},
+			{Range: &raftstore.Range{}},
+			{Range: &raftstore.Range{Prefix: "x"}},
+		} {
 			for keys.Is = range raftstore.Greater + 1 {
 				number, value := keys, keys
 				number.Number, value.Field, value.Bytes = at, raftstore.Value, []byte("1")

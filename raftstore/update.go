@@ -31,8 +31,8 @@ type Tx struct {
 // Revision is the revision that the transaction reads at.
 func (t *Tx) Revision() Revision { return t.reader.readRevision() }
 
-// Get returns a key as of the transaction's revision, or the transaction's own write, which has no revisions yet. Errors:
-// ErrNotFound, or *clusterparts.FieldError for an invalid key; in a client also those of [Store.Get].
+// Get returns a key as of the transaction's revision, or the transaction's own write, which has no revisions yet.
+// Errors: ErrNotFound, or *clusterparts.FieldError for an invalid key; in a client also those of [Store.Get].
 func (t *Tx) Get(key string) (KV, error) {
 	if bad := mvcc.CheckKey(key); bad != "" {
 		return KV{}, argumentError("Tx", "key", bad)
@@ -62,9 +62,9 @@ func (t *Tx) addToReadSet(sp mvcc.Span, c Cond) {
 	}
 }
 
-// Range yields the keys of a range as of the transaction's revision, merged with the writes that it made before the loop
-// (see [Tx.Get]). Any concurrent change in the range, including a new key, is a conflict. An invalid range yields nothing,
-// and Update returns the error.
+// Range yields the keys of a range as of the transaction's revision, merged with the writes that it made before the
+// loop (see [Tx.Get]). Any concurrent change in the range, including a new key, is a conflict. An invalid range yields
+// nothing, and Update returns the error.
 func (t *Tx) Range(r Range) iter.Seq[KV] {
 	return func(yield func(KV) bool) {
 		if err := r.validateForCall("Tx"); err != nil {
@@ -164,13 +164,13 @@ func (t *Tx) addToWriteSet(o Op) {
 	t.writes[o.Key] = o
 }
 
-// Update runs f and commits its writes if nothing that it read has changed. Otherwise it runs f again, up to 32 times, and
-// then returns ErrConflict, so f must have no side effects outside the Tx. All reads use one revision, which includes every
-// write acknowledged before Update began. If f returns an error, nothing is written.
+// Update runs f and commits its writes if nothing that it read has changed. Otherwise it runs f again, up to 32 times,
+// and then returns ErrConflict, so f must have no side effects outside the Tx. All reads use one revision, which
+// includes every write acknowledged before Update began. If f returns an error, nothing is written.
 //
-// An If option is checked at commit, and fails with ErrConflict without a retry. OnLease applies to all puts that have no
-// lease of their own. Other options are refused. Errors: those of [Store.Put]; ErrConflict joined with ctx's error if ctx
-// ends between two attempts.
+// An If option is checked at commit, and fails with ErrConflict without a retry. OnLease applies to all puts that have
+// no lease of their own. Other options are refused. Errors: those of [Store.Put]; ErrConflict joined with ctx's error
+// if ctx ends between two attempts.
 func (s *Store) Update(ctx context.Context, f func(*Tx) error, opts ...WriteOption) (Revision, error) {
 	return runUpdate(ctx, s, f, opts)
 }
@@ -190,7 +190,8 @@ func runUpdate(ctx context.Context, h host, f func(*Tx) error, opts []WriteOptio
 		if conflict == nil {
 			return rev, err
 		}
-		switch err := h.lifecycle().sleepUnlessStopped(ctx, rand.N(retry.Delay(time.Millisecond, 256*time.Millisecond, try))); {
+		switch err := h.lifecycle().sleepUnlessStopped(ctx,
+			rand.N(retry.Delay(time.Millisecond, 256*time.Millisecond, try))); {
 		case err != nil && h.lifecycle().isStopping():
 			return 0, err
 		case err != nil:
@@ -257,5 +258,7 @@ func (r viewReader) readKey(key string, keysOnly bool) KV {
 }
 
 func (r viewReader) walkRange(keys Range, visit func(KV) bool) {
-	r.view.Walk(keys.toKeySpan(), r.view.Rev, keys.Reverse, func(v mvcc.Version) bool { return visit(copyKeyValue(v, keys.KeysOnly)) })
+	r.view.Walk(keys.toKeySpan(), r.view.Rev, keys.Reverse, func(v mvcc.Version) bool {
+		return visit(copyKeyValue(v, keys.KeysOnly))
+	})
 }

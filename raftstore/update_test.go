@@ -73,13 +73,19 @@ func TestUpdateIsSerializable(t *testing.T) {
 		t.Logf("%d of 180 gave up", conflicts)
 		mine := errors.New("mine")
 		before := c.Leader().Revision()
-		if _, err := c.Leader().Update(ctx, func(tx *raftstore.Tx) error { tx.Put("x", nil); return mine }); !errors.Is(err, mine) {
+		if _, err := c.Leader().Update(ctx, func(tx *raftstore.Tx) error {
+			tx.Put("x", nil)
+			return mine
+		}); !errors.Is(err, mine) {
 			t.Error(err)
 		}
-		if rev, err := c.Leader().Update(ctx, func(tx *raftstore.Tx) error { return nil }); err != nil || rev != before {
+		if rev, err := c.Leader().Update(ctx, func(tx *raftstore.Tx) error {
+			return nil
+		}); err != nil || rev != before {
 			t.Error(rev, err)
 		}
-		if _, err := c.Leader().Update(ctx, func(tx *raftstore.Tx) error { tx.Put("x", nil); return nil }, raftstore.If(raftstore.Exists("none"))); !errors.Is(err, raftstore.ErrConflict) {
+		if _, err := c.Leader().Update(ctx, func(tx *raftstore.Tx) error { tx.Put("x", nil); return nil },
+			raftstore.If(raftstore.Exists("none"))); !errors.Is(err, raftstore.ErrConflict) {
 			t.Error(err)
 		}
 	})

@@ -153,7 +153,12 @@ func TestWatchComplete(t *testing.T) {
 				}
 				var ws []*watched
 				for _, s := range c.Stores() {
-					w := &watched{&watchMirror{snap: map[string]string{}}, s, map[raftstore.Revision]string{}, make(chan struct{})}
+					w := &watched{
+						&watchMirror{snap: map[string]string{}},
+						s,
+						map[raftstore.Revision]string{},
+						make(chan struct{}),
+					}
 					ws = append(ws, w)
 					go func() {
 						defer close(w.done)

@@ -21,14 +21,14 @@ type writeOption func(*writeOptions)
 
 func (f writeOption) applyToWrite(o *writeOptions) { f(o) }
 
-// If makes a write depend on conditions on any keys, for example on [Held.Fence]. If one does not hold, the write fails with
-// ErrConflict.
+// If makes a write depend on conditions on any keys, for example on [Held.Fence]. If one does not hold, the write fails
+// with ErrConflict.
 func If(conds ...Cond) WriteOption {
 	return writeOption(func(o *writeOptions) { o.conds = append(o.conds, conds...) })
 }
 
-// IfRevision requires that the key was last put at revision r, or is absent if r is 0. Only [Store.Put], [Store.Delete],
-// [Tx.Put] and [Tx.DeleteIf] accept it, and only once.
+// IfRevision requires that the key was last put at revision r, or is absent if r is 0. Only [Store.Put],
+// [Store.Delete], [Tx.Put] and [Tx.DeleteIf] accept it, and only once.
 func IfRevision(r Revision) WriteOption {
 	return writeOption(func(o *writeOptions) { o.ifRevisions = append(o.ifRevisions, r) })
 }
@@ -39,8 +39,8 @@ func IfAbsent() WriteOption { return IfRevision(0) }
 // OnLease attaches the key to a lease: it is deleted when the lease ends. Calls that put nothing refuse it.
 func OnLease(id LeaseID) WriteOption { return writeOption(func(o *writeOptions) { o.lease = id }) }
 
-// collectWriteOptions applies the options of a call. key is "" unless the call writes exactly one key. Options that do not
-// apply are refused, because ignoring them would write more than the caller intended.
+// collectWriteOptions applies the options of a call. key is "" unless the call writes exactly one key. Options that do
+// not apply are refused, because ignoring them would write more than the caller intended.
 func collectWriteOptions(call, key string, puts bool, opts []WriteOption) (writeOptions, error) {
 	if len(opts) == 0 {
 		return writeOptions{}, nil // without an allocation
@@ -55,7 +55,8 @@ func collectWriteOptions(call, key string, puts bool, opts []WriteOption) (write
 	}
 	switch {
 	case len(o.ifRevisions) > 1:
-		err = argumentError(call, "WriteOption", "IfRevision and IfAbsent exclude each other, and may be given only once")
+		err = argumentError(call, "WriteOption",
+			"IfRevision and IfAbsent exclude each other, and may be given only once")
 	case len(o.ifRevisions) == 1 && key == "":
 		err = argumentError(call, "WriteOption", "IfRevision and IfAbsent require a write of a single key")
 	case len(o.ifRevisions) == 1:
@@ -73,14 +74,16 @@ func (s *Store) Put(ctx context.Context, key string, value []byte, opts ...Write
 	return writeSingleKey(ctx, s, "Put", PutKey, key, value, opts)
 }
 
-// Delete deletes a key and returns the store's revision afterwards. Deleting a missing key changes nothing and is not an
-// error. Errors: those of [Store.Put].
+// Delete deletes a key and returns the store's revision afterwards. Deleting a missing key changes nothing and is not
+// an error. Errors: those of [Store.Put].
 func (s *Store) Delete(ctx context.Context, key string, opts ...WriteOption) (Revision, error) {
 	return writeSingleKey(ctx, s, "Delete", DeleteKey, key, nil, opts)
 }
 
 // writeSingleKey implements Put and Delete. call is the method's name, for errors.
-func writeSingleKey(ctx context.Context, h host, call string, kind Kind, key string, value []byte, opts []WriteOption) (Revision, error) {
+func writeSingleKey(
+	ctx context.Context, h host, call string, kind Kind, key string, value []byte, opts []WriteOption,
+) (Revision, error) {
 	if bad := mvcc.CheckKey(key); bad != "" {
 		return 0, argumentError(call, "key", bad)
 	}
@@ -125,10 +128,11 @@ func summarizeWrite(out mvcc.Outcome, err error) (writeOutcome, error) {
 
 // Txn runs a transaction. A failed condition is reported in Succeeded, not as an error.
 //
-// These errors mean that nothing was applied: *clusterparts.FieldError, ErrNoLease, ErrNotFound (Op.Keep, Op.KeepLease),
-// ErrFuture and *CompactedError (Op.At), ErrTooLarge and ErrQuota. If ctx ends first, its error is joined with
-// ErrUnknownOutcome if the transaction may still be applied, and with ErrNoLeader if not. If the store stops first, the
-// error is the reason, joined with ErrUnknownOutcome if the transaction may still be applied; likewise ErrDiskFull.
+// These errors mean that nothing was applied: *clusterparts.FieldError, ErrNoLease, ErrNotFound (Op.Keep,
+// Op.KeepLease), ErrFuture and *CompactedError (Op.At), ErrTooLarge and ErrQuota. If ctx ends first, its error is
+// joined with ErrUnknownOutcome if the transaction may still be applied, and with ErrNoLeader if not. If the store
+// stops first, the error is the reason, joined with ErrUnknownOutcome if the transaction may still be applied; likewise
+// ErrDiskFull.
 func (s *Store) Txn(ctx context.Context, t Txn) (TxnResult, error) {
 	out, err := s.proposeTxn(ctx, mvcc.Ticket{}, &t)
 	if errors.Is(err, ErrConflict) {
@@ -155,10 +159,10 @@ func (s *Store) proposeTxn(ctx context.Context, ticket mvcc.Ticket, t *Txn) (mvc
 	return out, err
 }
 
-// RaiseTxnLimit lets this node's callers and clients write transactions, and so values, of up to that many bytes when encoded. The limit
-// is 1 MiB after Open and is never lowered, so each user of a store can ask for what it needs. Every node applies what another has
-// accepted. A large write delays all others while it is replicated. Until all nodes run a version with this method, at most 3 MiB
-// apply. Errors: *clusterparts.FieldError if bytes is not 1 to [MaxTxnLimit].
+// RaiseTxnLimit lets this node's callers and clients write transactions, and so values, of up to that many bytes when
+// encoded. The limit is 1 MiB after Open and is never lowered, so each user of a store can ask for what it needs. Every
+// node applies what another has accepted. A large write delays all others while it is replicated. Until all nodes run a
+// version with this method, at most 3 MiB apply. Errors: *clusterparts.FieldError if bytes is not 1 to [MaxTxnLimit].
 func (s *Store) RaiseTxnLimit(bytes int) error {
 	if bytes < 1 || bytes > MaxTxnLimit {
 		return argumentError("RaiseTxnLimit", "bytes", fmt.Sprintf("is %d; must be 1 to %d", bytes, MaxTxnLimit))
@@ -178,12 +182,12 @@ func (s *Store) Compact(ctx context.Context, r Revision) error {
 	return err
 }
 
-// AdvanceRevision raises the store's revision to r and compacts everything before it. The keys keep their revisions. If the store has
-// reached r already, nothing changes. It is for data that was copied from another store: whoever resumes a watch with a revision of
-// that one is then told to read again. [RestoreOptions] does the same for a backup.
+// AdvanceRevision raises the store's revision to r and compacts everything before it. The keys keep their revisions. If
+// the store has reached r already, nothing changes. It is for data that was copied from another store: whoever resumes
+// a watch with a revision of that one is then told to read again. [RestoreOptions] does the same for a backup.
 //
-// Errors: *clusterparts.FieldError if r is above 2^62, ErrVersion until all nodes run a version with this method, and those of
-// [Store.Put].
+// Errors: *clusterparts.FieldError if r is above 2^62, ErrVersion until all nodes run a version with this method, and
+// those of [Store.Put].
 func (s *Store) AdvanceRevision(ctx context.Context, r Revision) error {
 	if r > mvcc.MaxAdvance {
 		return argumentError("AdvanceRevision", "r", fmt.Sprintf("is %d; must be at most 2^62", r))

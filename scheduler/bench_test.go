@@ -28,7 +28,9 @@ func BenchmarkPlan(b *testing.B) {
 		p.PodAntiAffinity = []PodTerm{{Selector: same(p), TopologyKey: clusterparts.LabelHostname}}
 	}
 	affine := func(i int, p *Pod) {
-		p.NodeAffinity = []NodeTerm{{Labels: []clusterparts.Requirement{{Key: "disk", Operator: clusterparts.OpIn, Values: []string{"ssd"}}}}}
+		p.NodeAffinity = []NodeTerm{
+			{Labels: []clusterparts.Requirement{{Key: "disk", Operator: clusterparts.OpIn, Values: []string{"ssd"}}}},
+		}
 		p.Requests["cpu"] = int64(50 + 10*(i%100))
 	}
 	for _, c := range []struct {
@@ -53,8 +55,16 @@ func BenchmarkPlan(b *testing.B) {
 			s := newTestState(b)
 			node := func(i, version int) Node {
 				name := fmt.Sprintf("n%04d", i)
-				return Node{Name: name, Allocatable: Resources{"cpu": int64(4000 << (i * 7 % 4)), "memory": 1 << 36, "pods": 110},
-					Labels: clusterparts.Labels{clusterparts.LabelHostname: name, clusterparts.LabelZone: fmt.Sprint("z", i%3), "disk": []string{"ssd", "hdd"}[i/4%2], "version": fmt.Sprint(version)}}
+				return Node{
+					Name:        name,
+					Allocatable: Resources{"cpu": int64(4000 << (i * 7 % 4)), "memory": 1 << 36, "pods": 110},
+					Labels: clusterparts.Labels{
+						clusterparts.LabelHostname: name,
+						clusterparts.LabelZone:     fmt.Sprint("z", i%3),
+						"disk":                     []string{"ssd", "hdd"}[i/4%2],
+						"version":                  fmt.Sprint(version),
+					},
+				}
 			}
 			for i := range nodes {
 				must(b, s.SetNode(node(i, 0)))
@@ -98,14 +108,28 @@ func BenchmarkPreempt(b *testing.B) {
 	for i := range nodes {
 		name := fmt.Sprintf("n%04d", i)
 		n := 16 + r.Intn(15)
-		must(b, s.SetNode(Node{Name: name, Allocatable: Resources{"cpu": int64(n) * 1000, "memory": 1 << 36, "pods": 110}}))
+		must(b, s.SetNode(Node{
+			Name:        name,
+			Allocatable: Resources{"cpu": int64(n) * 1000, "memory": 1 << 36, "pods": 110},
+		}))
 		for j := range n {
-			must(b, s.SetPod(Pod{Namespace: "d", Name: fmt.Sprint("old-", i, "-", j), Node: name, Priority: int32(r.Intn(4)), Requests: Resources{"cpu": 1000, "memory": 1 << 30}}))
+			must(b, s.SetPod(Pod{
+				Namespace: "d",
+				Name:      fmt.Sprint("old-", i, "-", j),
+				Node:      name,
+				Priority:  int32(r.Intn(4)),
+				Requests:  Resources{"cpu": 1000, "memory": 1 << 30},
+			}))
 		}
 	}
 	refs := make([]PodRef, batch)
 	for i := range refs {
-		p := Pod{Namespace: "d", Name: fmt.Sprint("new-", i), Priority: 10, Requests: Resources{"cpu": 2500, "memory": 1 << 30}}
+		p := Pod{
+			Namespace: "d",
+			Name:      fmt.Sprint("new-", i),
+			Priority:  10,
+			Requests:  Resources{"cpu": 2500, "memory": 1 << 30},
+		}
 		must(b, s.SetPod(p))
 		refs[i] = p.Ref()
 	}
@@ -160,9 +184,18 @@ func BenchmarkFork(b *testing.B) {
 func BenchmarkExplain(b *testing.B) {
 	s := newTestState(b)
 	for i := range 5000 {
-		must(b, s.SetNode(Node{Name: fmt.Sprintf("n%04d", i), Allocatable: Resources{"cpu": int64(i % 7)}, Taints: []Taint{{Key: "k", Value: fmt.Sprint(i % 3), Effect: NoSchedule}}}))
+		must(b, s.SetNode(Node{
+			Name:        fmt.Sprintf("n%04d", i),
+			Allocatable: Resources{"cpu": int64(i % 7)},
+			Taints:      []Taint{{Key: "k", Value: fmt.Sprint(i % 3), Effect: NoSchedule}},
+		}))
 	}
-	must(b, s.SetPod(Pod{Namespace: "d", Name: "p", Requests: Resources{"cpu": 4}, Tolerations: []Toleration{{Key: "k", Value: "1"}}}))
+	must(b, s.SetPod(Pod{
+		Namespace:   "d",
+		Name:        "p",
+		Requests:    Resources{"cpu": 4},
+		Tolerations: []Toleration{{Key: "k", Value: "1"}},
+	}))
 	i := int64(0)
 	for b.Loop() {
 		i++
@@ -185,13 +218,21 @@ func BenchmarkMemory(b *testing.B) {
 		for i := range nodes {
 			name := fmt.Sprintf("n%04d", i)
 			must(b, s.SetNode(Node{Name: name, Allocatable: Resources{"cpu": 64_000, "memory": 1 << 38, "pods": 110},
-				Labels: clusterparts.Labels{clusterparts.LabelHostname: name, clusterparts.LabelZone: fmt.Sprint("z", i%3)}}))
+				Labels: clusterparts.Labels{
+					clusterparts.LabelHostname: name,
+					clusterparts.LabelZone:     fmt.Sprint("z", i%3),
+				}}))
 		}
 		with := heap()
 		b.ReportMetric((with-before)/nodes, "B/node")
 		for i := range pods {
-			must(b, s.SetPod(Pod{Namespace: "shop", Name: fmt.Sprintf("web-%06d", i), Node: fmt.Sprintf("n%04d", i%nodes),
-				Labels: clusterparts.Labels{"app": fmt.Sprint(i % 1000)}, Requests: Resources{"cpu": int64(100 + i%100), "memory": 1 << 28}}))
+			must(b, s.SetPod(Pod{
+				Namespace: "shop",
+				Name:      fmt.Sprintf("web-%06d", i),
+				Node:      fmt.Sprintf("n%04d", i%nodes),
+				Labels:    clusterparts.Labels{"app": fmt.Sprint(i % 1000)},
+				Requests:  Resources{"cpu": int64(100 + i%100), "memory": 1 << 28},
+			}))
 		}
 		b.ReportMetric((heap()-with)/pods, "B/pod")
 		runtime.KeepAlive(s)

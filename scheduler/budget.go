@@ -55,7 +55,13 @@ func budgetMutation(b *Budget, key string) mutation {
 			return old
 		}
 		s.budgets[key] = b
-		s.eng.SetBudget(key, &engine.Budget{Key: key, Namespace: b.Namespace, Selector: b.Selector, Allowed: b.Allowed, Disrupted: b.Disrupted})
+		s.eng.SetBudget(key, &engine.Budget{
+			Key:       key,
+			Namespace: b.Namespace,
+			Selector:  b.Selector,
+			Allowed:   b.Allowed,
+			Disrupted: b.Disrupted,
+		})
 		return old
 	}}
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// Each pod is planned many times, so that first the best-fit index answers and then the tree of its class. Both must find
-// the same node after any change.
+// Each pod is planned many times, so that first the best-fit index answers and then the tree of its class. Both must
+// find the same node after any change.
 func TestIndexAgreesWithTree(t *testing.T) {
 	for seed := range scale.Seeds(t, 1) {
 		compareIndexWithTree(t, rand.New(rand.NewSource(int64(seed))))
@@ -22,8 +22,15 @@ func compareIndexWithTree(t *testing.T, r *rand.Rand) {
 	s := newTestState(t)
 	node := func(i int) Node {
 		name := fmt.Sprintf("n%03d", i)
-		n := Node{Name: name, Allocatable: Resources{"cpu": int64(1000 << r.Intn(4)), "memory": int64(4+r.Intn(3)) << 30, "pods": 20},
-			Labels: clusterparts.Labels{clusterparts.LabelHostname: name, clusterparts.LabelZone: pickRandom(r, "a", "b", "c"), "disk": pickRandom(r, "ssd", "hdd")}}
+		n := Node{
+			Name:        name,
+			Allocatable: Resources{"cpu": int64(1000 << r.Intn(4)), "memory": int64(4+r.Intn(3)) << 30, "pods": 20},
+			Labels: clusterparts.Labels{
+				clusterparts.LabelHostname: name,
+				clusterparts.LabelZone:     pickRandom(r, "a", "b", "c"),
+				"disk":                     pickRandom(r, "ssd", "hdd"),
+			},
+		}
 		if r.Intn(5) == 0 {
 			n.Taints = []Taint{{Key: "k", Effect: NoSchedule}}
 		}
@@ -37,7 +44,12 @@ func compareIndexWithTree(t *testing.T, r *rand.Rand) {
 	placements := 0
 	pods := scale.ForRace(3000, 600)
 	for i := range pods {
-		p := Pod{Namespace: "d", Name: fmt.Sprint(i), Labels: clusterparts.Labels{"app": pickRandom(r, "a", "b", "c")}, Requests: Resources{"cpu": int64(100 * (1 + r.Intn(8))), "memory": int64(1+r.Intn(4)) << 28}}
+		p := Pod{
+			Namespace: "d",
+			Name:      fmt.Sprint(i),
+			Labels:    clusterparts.Labels{"app": pickRandom(r, "a", "b", "c")},
+			Requests:  Resources{"cpu": int64(100 * (1 + r.Intn(8))), "memory": int64(1+r.Intn(4)) << 28},
+		}
 		same, err := clusterparts.NewSelector(p.Labels)
 		must(t, err)
 		switch r.Intn(6) {
@@ -91,11 +103,23 @@ func compareIndexWithTree(t *testing.T, r *rand.Rand) {
 func TestTopologyStateFollowsChanges(t *testing.T) {
 	s := newTestState(t)
 	for _, n := range []string{"a", "b", "c"} {
-		must(t, s.SetNode(Node{Name: n, Allocatable: Resources{"cpu": 9}, Labels: clusterparts.Labels{clusterparts.LabelHostname: n}}))
+		must(t, s.SetNode(Node{
+			Name:        n,
+			Allocatable: Resources{"cpu": 9},
+			Labels:      clusterparts.Labels{clusterparts.LabelHostname: n},
+		}))
 	}
 	alone := func(name, node string) Pod {
-		return Pod{Namespace: "d", Name: name, Node: node, Labels: clusterparts.Labels{"app": "x"}, Requests: Resources{"cpu": 1},
-			PodAntiAffinity: []PodTerm{{Selector: mustParseSelector(t, "app=x"), TopologyKey: clusterparts.LabelHostname}}}
+		return Pod{
+			Namespace: "d",
+			Name:      name,
+			Node:      node,
+			Labels:    clusterparts.Labels{"app": "x"},
+			Requests:  Resources{"cpu": 1},
+			PodAntiAffinity: []PodTerm{
+				{Selector: mustParseSelector(t, "app=x"), TopologyKey: clusterparts.LabelHostname},
+			},
+		}
 	}
 	must(t, s.SetPod(alone("p1", "")))
 	_, err := s.Commit(s.Plan(nil, PlanOptions{}))
@@ -112,12 +136,23 @@ func TestTopologyStateFollowsChanges(t *testing.T) {
 func TestTopologyStateFollowsEligibility(t *testing.T) {
 	s := newTestState(t)
 	setNode := func(name, disk string, cpu int64) {
-		must(t, s.SetNode(Node{Name: name, Allocatable: Resources{"cpu": cpu}, Labels: clusterparts.Labels{clusterparts.LabelZone: name, "disk": disk}}))
+		must(t, s.SetNode(Node{
+			Name:        name,
+			Allocatable: Resources{"cpu": cpu},
+			Labels:      clusterparts.Labels{clusterparts.LabelZone: name, "disk": disk},
+		}))
 	}
 	placeSpreadPod := func(name string) {
-		must(t, s.SetPod(Pod{Namespace: "d", Name: name, Labels: clusterparts.Labels{"app": "x"}, Requests: Resources{"cpu": 1},
+		must(t, s.SetPod(Pod{
+			Namespace:    "d",
+			Name:         name,
+			Labels:       clusterparts.Labels{"app": "x"},
+			Requests:     Resources{"cpu": 1},
 			NodeSelector: clusterparts.Labels{"disk": "ssd"},
-			Spread:       []Spread{{MaxSkew: 1, TopologyKey: clusterparts.LabelZone, Selector: mustParseSelector(t, "app=x")}}}))
+			Spread: []Spread{
+				{MaxSkew: 1, TopologyKey: clusterparts.LabelZone, Selector: mustParseSelector(t, "app=x")},
+			},
+		}))
 		plan := s.Plan(nil, PlanOptions{})
 		if _, err := s.Commit(plan); err != nil || len(plan.Bind) != 1 || plan.Bind[0].Node != "a" {
 			t.Fatalf("%s: %v, %v; want it on a", name, plan.Bind, err)
@@ -133,10 +168,19 @@ func TestTopologyStateFollowsEligibility(t *testing.T) {
 // A rebuilt class uses the labels of the current pod, not those of the pod that it was created for.
 func TestRebuiltClassUsesCurrentLabels(t *testing.T) {
 	s := newTestState(t)
-	must(t, s.SetNode(Node{Name: "a", Allocatable: Resources{"cpu": 9}, Labels: clusterparts.Labels{clusterparts.LabelHostname: "a"}}))
+	must(t, s.SetNode(Node{
+		Name:        "a",
+		Allocatable: Resources{"cpu": 9},
+		Labels:      clusterparts.Labels{clusterparts.LabelHostname: "a"},
+	}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "x", Labels: clusterparts.Labels{"app": "x"}}))
 	s.Explain(PodRef{"d", "x"})
-	must(t, s.SetPod(Pod{Namespace: "d", Name: "keeps-away", Node: "a", PodAntiAffinity: []PodTerm{{Selector: mustParseSelector(t, "app=x"), TopologyKey: clusterparts.LabelHostname}}}))
+	must(t, s.SetPod(Pod{
+		Namespace:       "d",
+		Name:            "keeps-away",
+		Node:            "a",
+		PodAntiAffinity: []PodTerm{{Selector: mustParseSelector(t, "app=x"), TopologyKey: clusterparts.LabelHostname}},
+	}))
 	for i := range 3 {
 		must(t, s.SetPod(Pod{Namespace: "d", Name: fmt.Sprint("b", i), Node: "a"}))
 	}
@@ -168,7 +212,9 @@ func TestReusedSlotBreaksTiesByName(t *testing.T) {
 
 // A preference that no node meets changes no choice, but has each pod planned by the tree of its class.
 func TestSoftSpreadAgreesWithTree(t *testing.T) {
-	noNode := []PreferredNodes{{Weight: 1, Term: NodeTerm{Labels: []clusterparts.Requirement{{Key: "none", Operator: clusterparts.OpExists}}}}}
+	noNode := []PreferredNodes{
+		{Weight: 1, Term: NodeTerm{Labels: []clusterparts.Requirement{{Key: "none", Operator: clusterparts.OpExists}}}},
+	}
 	cfg := Config{Profiles: map[string]Objective{"least": LeastAllocated, "dot": DotProduct}}
 	for seed := range scale.Seeds(t, 1) {
 		r := rand.New(rand.NewSource(int64(seed)))
@@ -176,13 +222,22 @@ func TestSoftSpreadAgreesWithTree(t *testing.T) {
 		tree, _ := New(cfg)
 		for i := range 1500 {
 			name, gone := fmt.Sprint("n", r.Intn(150)), fmt.Sprint("d/", r.Intn(i+1))
-			n := Node{Name: name, Allocatable: Resources{"cpu": int64(1000 << r.Intn(3))}, Unschedulable: r.Intn(9) == 0}
+			n := Node{
+				Name:          name,
+				Allocatable:   Resources{"cpu": int64(1000 << r.Intn(3))},
+				Unschedulable: r.Intn(9) == 0,
+			}
 			if i > 1200 && r.Intn(9) == 0 {
 				n.Labels = clusterparts.Labels{"host": "shared"}
 			} else if r.Intn(9) > 0 {
 				n.Labels = clusterparts.Labels{"host": name}
 			}
-			p := Pod{Namespace: "d", Name: fmt.Sprint(i), Labels: clusterparts.Labels{"app": fmt.Sprint(r.Intn(1 + r.Intn(40)))}, Requests: Resources{"cpu": int64(100 * r.Intn(4))}}
+			p := Pod{
+				Namespace: "d",
+				Name:      fmt.Sprint(i),
+				Labels:    clusterparts.Labels{"app": fmt.Sprint(r.Intn(1 + r.Intn(40)))},
+				Requests:  Resources{"cpu": int64(100 * r.Intn(4))},
+			}
 			p.Profile = pickRandom(r, "", "least", "dot")
 			if r.Intn(9) == 0 {
 				n.Taints = []Taint{{Key: "k", Effect: PreferNoSchedule}}

@@ -85,7 +85,8 @@ func (s *State) countPreemptionCandidates(d *Diagnosis, nodes []improvedNode, li
 	defer s.endSimulation()
 	k := s.refreshTemplate(d.template)
 	for i := range nodes {
-		if at := s.eng.Node(nodes[i].Name); n < limit && at != nil && at.Known && s.eng.CanPreemptOn(k, d.preemption == PreemptWithinBudget, at) {
+		at := s.eng.Node(nodes[i].Name)
+		if n < limit && at != nil && at.Known && s.eng.CanPreemptOn(k, d.preemption == PreemptWithinBudget, at) {
 			n++
 		}
 	}

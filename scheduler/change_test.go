@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// Whenever the queue has nothing to try, no queued pod fits anywhere: with affinity, taints, quotas and storage, or with
-// preemption.
+// Whenever the queue has nothing to try, no queued pod fits anywhere: with affinity, taints, quotas and storage, or
+// with preemption.
 func TestNoConstrainedPodIsStranded(t *testing.T) {
 	for seed := range scale.Seeds(t, 600) {
 		r := rand.New(rand.NewSource(int64(seed)))
@@ -28,7 +28,11 @@ func TestNoConstrainedPodIsStranded(t *testing.T) {
 		for step := range 80 {
 			switch op := r.Intn(13); {
 			case op < 2:
-				n := Node{Name: fmt.Sprint("n", r.Intn(4)), Labels: clusterparts.Labels{"z": fmt.Sprint(r.Intn(2))}, Allocatable: Resources{"cpu": int64(2 + r.Intn(4)), AttachLimit + "d": 1}}
+				n := Node{
+					Name:        fmt.Sprint("n", r.Intn(4)),
+					Labels:      clusterparts.Labels{"z": fmt.Sprint(r.Intn(2))},
+					Allocatable: Resources{"cpu": int64(2 + r.Intn(4)), AttachLimit + "d": 1},
+				}
 				if r.Intn(4) == 0 {
 					n.Taints = []Taint{{Key: "t", Effect: NoSchedule}}
 				}
@@ -40,7 +44,13 @@ func TestNoConstrainedPodIsStranded(t *testing.T) {
 				q.Delete(ref)
 				must(t, s.DeletePod(ref.String()))
 			case op < 9:
-				p := Pod{Namespace: "d", Name: fmt.Sprint("p", r.Intn(14)), Requests: Resources{"cpu": int64(1 + r.Intn(3))}, Priority: r.Int31n(3), Labels: clusterparts.Labels{"app": pickRandom(r, "x", "y", "w")}}
+				p := Pod{
+					Namespace: "d",
+					Name:      fmt.Sprint("p", r.Intn(14)),
+					Requests:  Resources{"cpu": int64(1 + r.Intn(3))},
+					Priority:  r.Int31n(3),
+					Labels:    clusterparts.Labels{"app": pickRandom(r, "x", "y", "w")},
+				}
 				if _, there := s.Pod(p.Ref()); there {
 					continue
 				}
@@ -60,9 +70,20 @@ func TestNoConstrainedPodIsStranded(t *testing.T) {
 			case op == 10 && storage:
 				must(t, s.SetStorageClass(StorageClass{Name: "k", Late: true, Driver: "d"}))
 			case op == 11 && storage:
-				must(t, s.SetVolume(Volume{Name: fmt.Sprint("v", r.Intn(5)), Class: "k", Capacity: int64(1 + r.Intn(3)), Driver: "d"}))
+				must(t, s.SetVolume(Volume{
+					Name:     fmt.Sprint("v", r.Intn(5)),
+					Class:    "k",
+					Capacity: int64(1 + r.Intn(3)),
+					Driver:   "d",
+				}))
 			case op == 12 && storage:
-				must(t, s.SetClaim(Claim{Namespace: "d", Name: fmt.Sprint("c", r.Intn(4)), Class: "k", Request: int64(r.Intn(3)), Modes: []string{ReadWriteOncePod}[:r.Intn(2)]}))
+				must(t, s.SetClaim(Claim{
+					Namespace: "d",
+					Name:      fmt.Sprint("c", r.Intn(4)),
+					Class:     "k",
+					Request:   int64(r.Intn(3)),
+					Modes:     []string{ReadWriteOncePod}[:r.Intn(2)],
+				}))
 			}
 			q.Event(s.Changed())
 			for tries := 0; drainQueue(t, s, q, &now, opts); tries++ {
@@ -78,8 +99,8 @@ func TestNoConstrainedPodIsStranded(t *testing.T) {
 	}
 }
 
-// drainQueue advances the time by an hour, tries the ready pods and deletes victims at once. It reports whether any pod was
-// ready.
+// drainQueue advances the time by an hour, tries the ready pods and deletes victims at once. It reports whether any pod
+// was ready.
 func drainQueue(t *testing.T, s *State, q *Queue, now *time.Time, opts PlanOptions) bool {
 	*now = now.Add(time.Hour)
 	var batch []PodRef
@@ -133,14 +154,25 @@ func TestSimulationsWakeNoPod(t *testing.T) {
 func TestRegroupOnNewAntiAffinity(t *testing.T) {
 	s, q, now := newTestState(t), newTestQueue(t), start
 	for i, app := range []string{"y", "w"} {
-		p := Pod{Namespace: "d", Name: app, Labels: clusterparts.Labels{"app": app}, Priority: int32(2 - i), Requests: Resources{"cpu": 1}}
+		p := Pod{
+			Namespace: "d",
+			Name:      app,
+			Labels:    clusterparts.Labels{"app": app},
+			Priority:  int32(2 - i),
+			Requests:  Resources{"cpu": 1},
+		}
 		must(t, s.SetPod(p))
 		q.Add(p.Ref(), p.Priority, false)
 	}
 	q.Event(s.Changed())
 	drainQueue(t, s, q, &now, PlanOptions{})
 	must(t, s.SetNode(Node{Name: "full", Labels: clusterparts.Labels{"z": "0"}}))
-	must(t, s.SetPod(Pod{Namespace: "d", Name: "b", Node: "full", PodAntiAffinity: []PodTerm{{Selector: mustParseSelector(t, "app=y"), TopologyKey: "z"}}}))
+	must(t, s.SetPod(Pod{
+		Namespace:       "d",
+		Name:            "b",
+		Node:            "full",
+		PodAntiAffinity: []PodTerm{{Selector: mustParseSelector(t, "app=y"), TopologyKey: "z"}},
+	}))
 	q.Event(s.Changed())
 	drainQueue(t, s, q, &now, PlanOptions{})
 	must(t, s.SetNode(Node{Name: "new", Labels: clusterparts.Labels{"z": "0"}, Allocatable: Resources{"cpu": 1}}))

@@ -9,10 +9,12 @@ import (
 
 // Reasons why Commit drops a placement.
 var (
-	ErrNoPod  = errors.New("scheduler: no such pod")                    // the pod is deleted, finished, terminating or gated
-	ErrBound  = errors.New("scheduler: pod is bound")                   // it was bound in the meantime
-	ErrNoNode = errors.New("scheduler: no such node")                   // the node was deleted
-	ErrNoRoom = errors.New("scheduler: pod no longer fits on the node") // other pods came first, or the node or a quota changed
+	// The pod is deleted, finished, terminating or gated.
+	ErrNoPod  = errors.New("scheduler: no such pod")
+	ErrBound  = errors.New("scheduler: pod is bound") // it was bound in the meantime
+	ErrNoNode = errors.New("scheduler: no such node") // the node was deleted
+	// Other pods came first, or the node or a quota changed.
+	ErrNoRoom = errors.New("scheduler: pod no longer fits on the node")
 	ErrGang   = errors.New("scheduler: too few pods of the gang could be bound")
 )
 
@@ -25,9 +27,9 @@ type Dropped struct {
 	Err error // ErrNoPod, ErrBound, ErrNoNode, ErrNoRoom or ErrGang
 }
 
-// Commit applies a plan to the State. It returns the placements that no longer fit; the others stay. It never overcommits a
-// node, whatever has changed since Plan. Victims are marked as terminating, and keep their resources until they are deleted.
-// The only error is ErrForeign, in which case nothing has changed.
+// Commit applies a plan to the State. It returns the placements that no longer fit; the others stay. It never
+// overcommits a node, whatever has changed since Plan. Victims are marked as terminating, and keep their resources
+// until they are deleted. The only error is ErrForeign, in which case nothing has changed.
 func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 	s.lockForRead()
 	defer s.mu.Unlock()
@@ -75,7 +77,8 @@ func (s *State) commitPlacement(b Placement, plan *Plan) error {
 	return nil
 }
 
-// Unbind reverses a committed placement whose binding failed. If the pod is bound to that node, it becomes pending again.
+// Unbind reverses a committed placement whose binding failed. If the pod is bound to that node, it becomes pending
+// again.
 func (s *State) Unbind(b Placement) {
 	s.lockForWrite()
 	defer s.mu.Unlock()

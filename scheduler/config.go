@@ -16,8 +16,8 @@ type Config struct {
 	// Score, if set, replaces Objective. It rates a node from 0 (best) to 1; left returns the node's free amount of a
 	// resource.
 	//
-	// Both see the pod's spec and labels, but not its name or status. Results are cached, so both must be deterministic.
-	// They must not modify their arguments or call the State.
+	// Both see the pod's spec and labels, but not its name or status. Results are cached, so both must be
+	// deterministic. They must not modify their arguments or call the State.
 	Filter func(*Pod, *Node) string
 	Score  func(p *Pod, n *Node, left func(resource string) int64) float64
 
@@ -34,8 +34,8 @@ type Config struct {
 	// Overcommit scales the allocatable amount of a resource on all nodes, in percent. Default 100 each; 1 to 10,000.
 	Overcommit map[string]int32
 
-	// NominateFor is how long a preemptor waits for its victims to terminate before it tries another node. Default 5 min; 1
-	// s to 24 h.
+	// NominateFor is how long a preemptor waits for its victims to terminate before it tries another node. Default 5
+	// min; 1 s to 24 h.
 	NominateFor time.Duration
 }
 
@@ -48,15 +48,17 @@ const (
 	BestFit        Objective = "BestFit"        // the least free, summed over all resources
 	LeastAllocated Objective = "LeastAllocated" // the largest free fraction; kube-scheduler's default
 	Balanced       Objective = "Balanced"       // the most even utilization across resources
-	DotProduct     Objective = "DotProduct"     // free resources best aligned with the request (Grandl et al., Tetris, SIGCOMM 2014)
+	// Free resources best aligned with the request (Grandl et al., Tetris, SIGCOMM 2014).
+	DotProduct Objective = "DotProduct"
 
 	// Fragmentation keeps the idle part of Config.Device usable for pods like those seen so far (Weng et al., Beware of
 	// Fragmentation, USENIX ATC 2023).
 	Fragmentation Objective = "Fragmentation"
 
-	// Packing extends Fragmentation. It also estimates what stays idle once a node is full, and saves scarce capacity: nodes
-	// that some pods require by label or by size, the largest idle nodes, and several whole devices on one node. It is meant
-	// for packing GPUs. It needs no tuning: it learns from the pods that it is given, and expects more of the same mix.
+	// Packing extends Fragmentation. It also estimates what stays idle once a node is full, and saves scarce capacity:
+	// nodes that some pods require by label or by size, the largest idle nodes, and several whole devices on one node.
+	// It is meant for packing GPUs. It needs no tuning: it learns from the pods that it is given, and expects more of
+	// the same mix.
 	Packing Objective = "Packing"
 )
 
@@ -69,13 +71,16 @@ func (cfg *Config) defaultAndValidate() error {
 	switch cfg.Objective {
 	case BestFit, LeastAllocated, Balanced, DotProduct, Fragmentation, Packing:
 	default:
-		c.Addf("Objective", "%q is not BestFit, LeastAllocated, Balanced, DotProduct, Fragmentation or Packing", cfg.Objective)
+		c.Addf("Objective", "%q is not BestFit, LeastAllocated, Balanced, DotProduct, Fragmentation or Packing",
+			cfg.Objective)
 	}
 	cfg.Device = cmp.Or(cfg.Device, "nvidia.com/gpu")
 	plain := []Objective{BestFit, LeastAllocated, Balanced, DotProduct}
 	for _, name := range keysInOrder(cfg.Profiles) {
 		if !slices.Contains(plain, cfg.Profiles[name]) || !slices.Contains(plain, cfg.Objective) {
-			c.Addf("Profiles["+name+"]", "%q with Objective %q: both must be BestFit, LeastAllocated, Balanced or DotProduct", cfg.Profiles[name], cfg.Objective)
+			c.Addf("Profiles["+name+"]",
+				"%q with Objective %q: both must be BestFit, LeastAllocated, Balanced or DotProduct",
+				cfg.Profiles[name], cfg.Objective)
 		}
 	}
 	for _, name := range keysInOrder(cfg.Weights) {

@@ -17,11 +17,20 @@ func TestCustomFilterAndScore(t *testing.T) {
 			}
 			return ""
 		},
-		Score: func(_ *Pod, _ *Node, left func(string) int64) float64 { return 1 - float64(left("cpu"))/8000 }, // the emptiest
+		// The emptiest.
+		Score: func(_ *Pod, _ *Node, left func(string) int64) float64 { return 1 - float64(left("cpu"))/8000 },
 	})
 	must(t, err)
-	must(t, s.SetNode(Node{Name: "n1", Labels: clusterparts.Labels{"tenant": "a"}, Allocatable: Resources{"cpu": 4000}}))
-	must(t, s.SetNode(Node{Name: "n2", Labels: clusterparts.Labels{"tenant": "b"}, Allocatable: Resources{"cpu": 8000}}))
+	must(t, s.SetNode(Node{
+		Name:        "n1",
+		Labels:      clusterparts.Labels{"tenant": "a"},
+		Allocatable: Resources{"cpu": 4000},
+	}))
+	must(t, s.SetNode(Node{
+		Name:        "n2",
+		Labels:      clusterparts.Labels{"tenant": "b"},
+		Allocatable: Resources{"cpu": 8000},
+	}))
 	place := func(name, tenant string) string {
 		t.Helper()
 		p := Pod{Namespace: "d", Name: name, Labels: clusterparts.Labels{}, Requests: Resources{"cpu": 1000}}
@@ -38,18 +47,26 @@ func TestCustomFilterAndScore(t *testing.T) {
 		return plan.Bind[0].Node
 	}
 	for _, c := range []struct{ name, tenant, want string }{
-		{"p1", "a", "n1"}, {"p2", "b", "n2"}, {"p3", "", "n2"}, {"p4", "", "n2"}, {"p5", "", "n2"}, {"p6", "", "n2"}, // 3 against 3: best fit
+		// 3 against 3: best fit.
+		{"p1", "a", "n1"}, {"p2", "b", "n2"}, {"p3", "", "n2"}, {"p4", "", "n2"}, {"p5", "", "n2"}, {"p6", "", "n2"},
 		{"p7", "c", "0/2 nodes: 2 another tenant's"}, {"p8", "", "n1"},
 	} {
 		if got := place(c.name, c.tenant); got != c.want {
 			t.Errorf("%s of %q: %s, want %s", c.name, c.tenant, got, c.want)
 		}
 	}
-	must(t, s.SetNode(Node{Name: "n1", Labels: clusterparts.Labels{"tenant": "c"}, Allocatable: Resources{"cpu": 4000}}))
+	must(t, s.SetNode(Node{
+		Name:        "n1",
+		Labels:      clusterparts.Labels{"tenant": "c"},
+		Allocatable: Resources{"cpu": 4000},
+	}))
 	if got := place("p7", "c"); got != "n1" {
 		t.Errorf("after the node has changed its tenant: %s", got)
 	}
-	if _, err := New(Config{Objective: Balanced, Score: func(*Pod, *Node, func(string) int64) float64 { return 0 }}); err == nil {
+	if _, err := New(Config{
+		Objective: Balanced,
+		Score:     func(*Pod, *Node, func(string) int64) float64 { return 0 },
+	}); err == nil {
 		t.Error("an Objective and a Score, and no error")
 	}
 }
@@ -66,12 +83,18 @@ func TestProfiles(t *testing.T) {
 		must(t, s.SetPod(Pod{Namespace: "d", Name: "p", Profile: profile, Requests: Resources{"cpu": 1}}))
 		plan := s.Plan(nil, PlanOptions{})
 		best := s.Rank(PodRef{"d", "p"}, 3)
-		if len(plan.Bind) != 1 || plan.Bind[0].Node != want || len(best) != 2 || best[0].Node != want || best[0].Score >= best[1].Score {
+		if len(plan.Bind) != 1 || plan.Bind[0].Node != want || len(best) != 2 || best[0].Node != want ||
+			best[0].Score >= best[1].Score {
 			t.Errorf("%q: %+v, rated %+v", profile, plan.Bind, best)
 		}
 	}
 	var p Pod
-	must(t, json.Unmarshal([]byte(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"schedulerName":"spread-out","containers":[]}}`), &p))
+	must(
+		t,
+		json.Unmarshal(
+			[]byte(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"schedulerName":"spread-out","containers":[]}}`), &p,
+		),
+	)
 	if p.Profile != "spread-out" {
 		t.Errorf("%+v", p)
 	}
@@ -81,7 +104,12 @@ func TestProfiles(t *testing.T) {
 }
 
 func TestConfig(t *testing.T) {
-	for _, cfg := range []Config{{Objective: "Random"}, {Weights: map[string]int32{"cpu": -1}}, {Overcommit: map[string]int32{"pods": 100}}, {NominateFor: 1}} {
+	for _, cfg := range []Config{
+		{Objective: "Random"},
+		{Weights: map[string]int32{"cpu": -1}},
+		{Overcommit: map[string]int32{"pods": 100}},
+		{NominateFor: 1},
+	} {
 		if _, err := New(cfg); err == nil {
 			t.Errorf("%+v was taken", cfg)
 		}

@@ -28,8 +28,8 @@ type PreferredNodes struct {
 	Term   NodeTerm
 }
 
-// PodTerm is a term of pod affinity or anti-affinity (PodAffinityTerm). Two pods are co-located if their nodes have the same
-// value for the label TopologyKey.
+// PodTerm is a term of pod affinity or anti-affinity (PodAffinityTerm). Two pods are co-located if their nodes have the
+// same value for the label TopologyKey.
 type PodTerm struct {
 	Selector          *clusterparts.Selector // nil selects no pod
 	Namespaces        []string               // namespaces of the selected pods
@@ -43,8 +43,8 @@ type PreferredPods struct {
 	Term   PodTerm
 }
 
-// Spread is a topology spread constraint (KEP-895): it distributes the selected pods evenly over the domains of a topology.
-// To allow at most n such pods per domain, set MaxSkew to n and MinDomains above the number of domains.
+// Spread is a topology spread constraint (KEP-895): it distributes the selected pods evenly over the domains of a
+// topology. To allow at most n such pods per domain, set MaxSkew to n and MinDomains above the number of domains.
 type Spread struct {
 	MaxSkew     int32  // by how many pods a domain may exceed the global minimum; at least 1
 	TopologyKey string // a node label; nodes with the same value form a domain
@@ -62,9 +62,9 @@ type Spread struct {
 type Share struct {
 	Resource string
 	Milli    int32 // 1 to 999
-	// Device numbers the shared devices of a node from 1: pods with the same number share a device. It is not a hardware
-	// index; the first pod with a new number takes any idle device. It is 0 for an unbound pod. For a bound pod, 0 selects
-	// the fullest device that fits.
+	// Device numbers the shared devices of a node from 1: pods with the same number share a device. It is not a
+	// hardware index; the first pod with a new number takes any idle device. It is 0 for an unbound pod. For a bound
+	// pod, 0 selects the fullest device that fits.
 	Device int32
 }
 

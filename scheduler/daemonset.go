@@ -18,9 +18,9 @@ var daemonTolerations = []Toleration{
 	{Key: taintUnschedulable.Key, Operator: OpExists, Effect: NoSchedule},
 }
 
-// DaemonSetPods returns one copy of the template pod for each node that it selects and tolerates. The standard DaemonSet
-// tolerations are added. Each copy is named after the template and its node, is pinned to that node, and has the
-// template's name in DaemonSet.
+// DaemonSetPods returns one copy of the template pod for each node that it selects and tolerates. The standard
+// DaemonSet tolerations are added. Each copy is named after the template and its node, is pinned to that node, and has
+// the template's name in DaemonSet.
 func (s *State) DaemonSetPods(pod Pod) []Pod {
 	s.lockForRead()
 	defer s.mu.Unlock()
@@ -34,7 +34,8 @@ func (s *State) DaemonSetPods(pod Pod) []Pod {
 	return pods
 }
 
-// DaemonSetPod returns the copy that [State.DaemonSetPods] makes for a node, whether or not the template selects that node.
+// DaemonSetPod returns the copy that [State.DaemonSetPods] makes for a node, whether or not the template selects that
+// node.
 func DaemonSetPod(template Pod, node string) Pod {
 	return pinDaemonPod(asDaemonTemplate(template), node)
 }
@@ -119,7 +120,9 @@ func (s *sharedState) largestDaemonPods() map[string]*engine.Pod {
 			continue
 		}
 		key := p.Labels.Namespace + "/" + name
-		if o := largest[key]; o == nil || cmp.Or(cmp.Compare(s.eng.PodSize(o.Spec), s.eng.PodSize(p.Spec)), cmp.Compare(p.Name, o.Name)) < 0 {
+		o := largest[key]
+		if o == nil ||
+			cmp.Or(cmp.Compare(s.eng.PodSize(o.Spec), s.eng.PodSize(p.Spec)), cmp.Compare(p.Name, o.Name)) < 0 {
 			largest[key] = p
 		}
 	}

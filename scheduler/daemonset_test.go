@@ -8,10 +8,24 @@ import (
 
 func TestDaemonSetPods(t *testing.T) {
 	s := newTestState(t)
-	must(t, s.SetNode(Node{Name: "a", Labels: clusterparts.Labels{"disk": "ssd"}, Unschedulable: true, Allocatable: Resources{"cpu": 1}}))
-	must(t, s.SetNode(Node{Name: "b", Labels: clusterparts.Labels{"disk": "ssd"}, Taints: []Taint{{Key: "x", Effect: NoSchedule}}}))
+	must(t, s.SetNode(Node{
+		Name:          "a",
+		Labels:        clusterparts.Labels{"disk": "ssd"},
+		Unschedulable: true,
+		Allocatable:   Resources{"cpu": 1},
+	}))
+	must(t, s.SetNode(Node{
+		Name:   "b",
+		Labels: clusterparts.Labels{"disk": "ssd"},
+		Taints: []Taint{{Key: "x", Effect: NoSchedule}},
+	}))
 	must(t, s.SetNode(Node{Name: "c"}))
-	pods := s.DaemonSetPods(Pod{Namespace: "d", Name: "agent", NodeSelector: clusterparts.Labels{"disk": "ssd"}, Requests: Resources{"cpu": 1}})
+	pods := s.DaemonSetPods(Pod{
+		Namespace:    "d",
+		Name:         "agent",
+		NodeSelector: clusterparts.Labels{"disk": "ssd"},
+		Requests:     Resources{"cpu": 1},
+	})
 	if len(pods) != 1 || pods[0].Name != "agent-a" {
 		t.Fatalf("%+v", pods)
 	}

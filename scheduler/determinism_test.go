@@ -11,8 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// The plan must not depend on the order of updates, an order-preserving renaming of nodes, an additional infeasible node, or
-// doubling all amounts.
+// The plan must not depend on the order of updates, an order-preserving renaming of nodes, an additional infeasible
+// node, or doubling all amounts.
 func TestIrrelevantChangesKeepPlan(t *testing.T) {
 	for seed := range scale.Seeds(t, 400) {
 		r := rand.New(rand.NewSource(int64(seed)))
@@ -47,7 +47,9 @@ func TestIrrelevantChangesKeepPlan(t *testing.T) {
 			}
 			return tell
 		}
-		keep, node, pod := func(s string) string { return s }, func(n Node) Node { return n }, func(p Pod) Pod { return p }
+		keep := func(s string) string { return s }
+		node := func(n Node) Node { return n }
+		pod := func(p Pod) Pod { return p }
 		want := plan(all(node, pod), keep)
 		check := func(what string, got []Placement) {
 			if !reflect.DeepEqual(got, want) {
@@ -59,7 +61,9 @@ func TestIrrelevantChangesKeepPlan(t *testing.T) {
 		r.Shuffle(len(mixed), func(i, j int) { mixed[i], mixed[j] = mixed[j], mixed[i] })
 		check("told in another order", plan(mixed, keep))
 
-		check("with a node that takes nobody", plan(append(all(node, pod), func(s *State) { must(t, s.SetNode(Node{Name: "n3b", Allocatable: Resources{ResourcePods: 0}})) }), keep))
+		check("with a node that takes nobody", plan(append(all(node, pod), func(s *State) {
+			must(t, s.SetNode(Node{Name: "n3b", Allocatable: Resources{ResourcePods: 0}}))
+		}), keep))
 
 		rename := func(name string) string { return strings.Replace(name, "n", "machine-", 1) }
 		check("nodes renamed", plan(all(func(n Node) Node {
@@ -94,6 +98,9 @@ func TestIrrelevantChangesKeepPlan(t *testing.T) {
 				}
 			}
 		}
-		check("twice as much of all", plan(all(func(n Node) Node { twice(n.Allocatable); return n }, func(p Pod) Pod { twice(p.Requests); return p }), keep))
+		check("twice as much of all", plan(all(func(n Node) Node { twice(n.Allocatable); return n }, func(p Pod) Pod {
+			twice(p.Requests)
+			return p
+		}), keep))
 	}
 }

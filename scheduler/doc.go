@@ -1,5 +1,5 @@
-// Package scheduler places pods on nodes. It packs them tightly, honors their constraints, never allocates more than a node
-// has, and explains why a pod stays pending.
+// Package scheduler places pods on nodes. It packs them tightly, honors their constraints, never allocates more than a
+// node has, and explains why a pod stays pending.
 //
 // It has no I/O, clock or goroutines, and the same inputs give the same plan. There are three ways to use it.
 //
@@ -14,40 +14,40 @@
 //	plan.Unplaced                                  // why the others stay pending
 //	dropped, err := st.Commit(plan)
 //
-// A [Queue] decides which pod to try next. It orders pods by priority, backs off after a failure, and retries an unschedulable
-// pod when a change can help it, not on a timer.
+// A [Queue] decides which pod to try next. It orders pods by priority, backs off after a failure, and retries an
+// unschedulable pod when a change can help it, not on a timer.
 //
 // Package scheduler/loop connects both to watches of nodes and pods, as a control loop.
 //
 // # Filtering and scoring
 //
-// A node is feasible if it passes all filters: cordon, taints, node selector and affinity, host ports, resources, volumes,
-// topology spread, and pod affinity and anti-affinity. Each behaves as in kube-scheduler 1.37.
+// A node is feasible if it passes all filters: cordon, taints, node selector and affinity, host ports, resources,
+// volumes, topology spread, and pod affinity and anti-affinity. Each behaves as in kube-scheduler 1.37.
 //
-// Each feasible node gets a penalty: 100 for each PreferNoSchedule taint that the pod does not tolerate, the weight of each
-// unmet preference, and 10 for each pod that a soft spread counts in the node's domain. The lowest penalty wins. Ties go to
-// the node with the least free resources (best fit), and then to the first node by name.
+// Each feasible node gets a penalty: 100 for each PreferNoSchedule taint that the pod does not tolerate, the weight of
+// each unmet preference, and 10 for each pod that a soft spread counts in the node's domain. The lowest penalty wins.
+// Ties go to the node with the least free resources (best fit), and then to the first node by name.
 //
-// [Config.Objective] replaces best fit with a strategy that spreads pods, balances resources, or packs whole and shared GPUs.
-// [Config.Filter] and [Config.Score] add custom logic.
+// [Config.Objective] replaces best fit with a strategy that spreads pods, balances resources, or packs whole and shared
+// GPUs. [Config.Filter] and [Config.Score] add custom logic.
 //
 // Affinity terms can select namespaces by label; call [State.SetNamespace] to provide the labels.
 //
 // # Preemption, gangs and cluster changes
 //
 // An unschedulable pod may preempt pods of lower priority ([PlanOptions.Preempt], [Budget]). A [Gang] is placed all or
-// nothing, within one rack if possible. A [Quota] limits a namespace. [State.Drain], [State.Consolidate] and [State.Rebalance]
-// propose pods to move, [State.Provision] proposes nodes to add, and [State.Evictions] lists taint-based evictions.
-// [State.Fork] returns a copy for what-if questions in constant time.
+// nothing, within one rack if possible. A [Quota] limits a namespace. [State.Drain], [State.Consolidate] and
+// [State.Rebalance] propose pods to move, [State.Provision] proposes nodes to add, and [State.Evictions] lists
+// taint-based evictions. [State.Fork] returns a copy for what-if questions in constant time.
 //
 // # Invalid input
 //
-// An invalid pod that waits for a node is rejected. Nodes and bound pods exist anyway, so they count as far as they can be
-// read; [Node.Unread] and [Pod.Unread] name the rest.
+// An invalid pod that waits for a node is rejected. Nodes and bound pods exist anyway, so they count as far as they can
+// be read; [Node.Unread] and [Pod.Unread] name the rest.
 //
 // # Resources
 //
-// Resources are named amounts: "cpu" in millicores, "memory" and "ephemeral-storage" in bytes, "pods" and devices in units.
-// Every pod uses one "pods" in addition to its requests. A node that does not list "pods" has no limit on them; it has none of
-// any other resource that it does not list.
+// Resources are named amounts: "cpu" in millicores, "memory" and "ephemeral-storage" in bytes, "pods" and devices in
+// units. Every pod uses one "pods" in addition to its requests. A node that does not list "pods" has no limit on them;
+// it has none of any other resource that it does not list.
 package scheduler

@@ -25,7 +25,8 @@ func ExampleState() {
 		}
 	}
 	for name, cpu := range map[string]int64{"small": 1000, "large": 4000, "huge": 5000} {
-		if err := s.SetPod(scheduler.Pod{Namespace: "shop", Name: name, Requests: scheduler.Resources{"cpu": cpu}}); err != nil {
+		err := s.SetPod(scheduler.Pod{Namespace: "shop", Name: name, Requests: scheduler.Resources{"cpu": cpu}})
+		if err != nil {
 			panic(err)
 		}
 	}

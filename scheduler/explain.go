@@ -71,7 +71,8 @@ func (d Diagnosis) String() string {
 	}
 	var parts []string
 	for _, r := range sorting.Collect(maps.Keys(d.Refused), func(a, b Refusal) int {
-		return cmp.Or(cmp.Compare(d.Refused[b], d.Refused[a]), cmp.Compare(a.Filter, b.Filter), cmp.Compare(a.Detail, b.Detail))
+		return cmp.Or(cmp.Compare(d.Refused[b], d.Refused[a]), cmp.Compare(a.Filter, b.Filter),
+			cmp.Compare(a.Detail, b.Detail))
 	}) {
 		parts = append(parts, fmt.Sprintf("%d %s", d.Refused[r], r))
 	}
@@ -134,8 +135,8 @@ type Rating struct {
 	Score   float64 // the Objective's score, from 0; Fragmentation and Packing are rated as BestFit
 }
 
-// Rank returns up to limit feasible nodes for a pod, best first. A bound pod is treated as if it were pending. The first
-// node is the one that Plan would choose, except under Fragmentation and Packing.
+// Rank returns up to limit feasible nodes for a pod, best first. A bound pod is treated as if it were pending. The
+// first node is the one that Plan would choose, except under Fragmentation and Packing.
 func (s *State) Rank(ref PodRef, limit int) (all []Rating) {
 	s.lockForSimulation()
 	defer s.endSimulation()
@@ -150,7 +151,8 @@ func (s *State) Rank(ref PodRef, limit int) (all []Rating) {
 // Objection is one filter failure on one node.
 type Objection struct {
 	Refusal
-	Need, Have int64 // the requested and the free amount of a resource, in thousandths for a Share; Have may be negative
+	// The requested and the free amount of a resource, in thousandths for a Share; Have may be negative.
+	Need, Have int64
 }
 
 // ExplainNode returns all filter failures of a pod on one node, in filter order. A bound pod is treated as if it were
@@ -175,7 +177,13 @@ func (s *sharedState) diagnoseTemplate(tmpl engine.Template) Diagnosis {
 	c := s.eng.SummarizeFilters(tmpl)
 	d, known := c.UserData.(*Diagnosis)
 	if !known {
-		d = &Diagnosis{Nodes: c.Nodes, Feasible: c.Feasible, Refused: make(map[Refusal]int, len(c.Refused)), class: c.Class, dependsOnPods: c.DependsOnPods}
+		d = &Diagnosis{
+			Nodes:         c.Nodes,
+			Feasible:      c.Feasible,
+			Refused:       make(map[Refusal]int, len(c.Refused)),
+			class:         c.Class,
+			dependsOnPods: c.DependsOnPods,
+		}
 		for r, n := range c.Refused {
 			d.Refused[refusalFromEngine(r)] = n
 		}

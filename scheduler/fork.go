@@ -9,7 +9,12 @@ import (
 
 // newState returns another State that shares s.
 func (s *sharedState) newState(at *version, count uint64) *State {
-	st := &State{sharedState: s, version: at, changeCount: count, events: engine.Events{ImprovedNodes: map[string]struct{}{}}}
+	st := &State{
+		sharedState: s,
+		version:     at,
+		changeCount: count,
+		events:      engine.Events{ImprovedNodes: map[string]struct{}{}},
+	}
 	s.liveStates.Add(1)
 	runtime.AddCleanup(st, func(s *sharedState) { s.liveStates.Add(-1) }, s)
 	return st
@@ -18,8 +23,8 @@ func (s *sharedState) newState(at *version, count uint64) *State {
 // Fork returns an independent copy of s for what-if questions: changes to one are not visible in the other. It takes
 // constant time and needs no cleanup. Plans made on a fork can be committed to s.
 //
-// A State and its forks share one lock and one copy of the data. Switching from one to another takes time proportional to
-// the changes that separate them.
+// A State and its forks share one lock and one copy of the data. Switching from one to another takes time proportional
+// to the changes that separate them.
 func (s *State) Fork() *State {
 	s.lockForWrite()
 	defer s.mu.Unlock()
@@ -27,8 +32,8 @@ func (s *State) Fork() *State {
 }
 
 // version is a point in the history of a State and its forks. Only the current version, whose fields are nil, exists as
-// data. Every other one is stored as its difference from a neighbor that is one step closer to the current one (Baker, Shallow
-// Binding Makes Functional Arrays Fast, 1991). Versions that no State can reach are garbage collected.
+// data. Every other one is stored as its difference from a neighbor that is one step closer to the current one (Baker,
+// Shallow Binding Makes Functional Arrays Fast, 1991). Versions that no State can reach are garbage collected.
 type version struct {
 	diff mutation // turns next into this version
 	next *version

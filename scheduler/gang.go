@@ -9,15 +9,15 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
-// Gang is a group of pods that is scheduled all or nothing (PodGroup, KEP-4671). No member is placed until Min members can
-// run, counting those that already do. Waiting members hold no resources.
+// Gang is a group of pods that is scheduled all or nothing (PodGroup, KEP-4671). No member is placed until Min members
+// can run, counting those that already do. Waiting members hold no resources.
 type Gang struct {
 	Namespace, Name string
 	Min             int
 
-	// Within lists topology keys, narrowest first, for example rack and then block. The gang goes to the tightest domain of
-	// the first topology in which all its pods fit. If no domain fits, the pods may go anywhere. With Required they stay
-	// pending instead, and do not preempt.
+	// Within lists topology keys, narrowest first, for example rack and then block. The gang goes to the tightest
+	// domain of the first topology in which all its pods fit. If no domain fits, the pods may go anywhere. With
+	// Required they stay pending instead, and do not preempt.
 	Within   []string
 	Required bool
 }
@@ -45,8 +45,8 @@ func (g Gang) Validate() error {
 	return c.Err()
 }
 
-// SetGang adds or replaces a gang. Pods that name an unknown gang stay pending. An invalid gang is rejected with the error
-// of [Gang.Validate].
+// SetGang adds or replaces a gang. Pods that name an unknown gang stay pending. An invalid gang is rejected with the
+// error of [Gang.Validate].
 func (s *State) SetGang(new Gang) error {
 	new.Within = slices.Clone(new.Within)
 	return s.applyIfValid(new.Validate(), &mapMutation[Gang]{s.gangs, new.Key(), &new, nil})
@@ -83,7 +83,8 @@ func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
 	}
 	feasible := s.eng.CountFeasibleNodes(todo)
 	slices.SortFunc(todo, func(a, b *engine.Pod) int {
-		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), cmp.Compare(feasible[a.Spec], feasible[b.Spec]), comparePodRefs(podRefOf(a), podRefOf(b)))
+		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), cmp.Compare(feasible[a.Spec], feasible[b.Spec]),
+			comparePodRefs(podRefOf(a), podRefOf(b)))
 	})
 	g, running := s.gangs[key], s.runningMembers(key)
 	why := "that is not there"
@@ -98,7 +99,8 @@ func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
 				why = fmt.Sprintf("that has no room together in the %d tightest domains", maxGangDomains)
 			}
 			waits := slices.ContainsFunc(todo, func(p *engine.Pod) bool { return p.Nominated != "" })
-			if savepoint, evictions := s.savepoint(), len(plan.Evict); opts.Preempt != "" && !waits { // an incomplete gang only blocks other pods
+			if savepoint, evictions := s.savepoint(), len(plan.Evict); opts.Preempt != "" && !waits {
+				// An incomplete gang only blocks other pods.
 				s.evictIncompleteGang(plan, g, PodRef{})
 				if opts.Preempt == PreemptWithinBudget && s.exceedsBudgetSince(savepoint) {
 					s.rollbackTo(savepoint)
@@ -114,7 +116,11 @@ func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
 
 // gangDiagnosis explains why a gang is not placed. Its state is nil, so that a Queue retries the gang after any change.
 func (s *sharedState) gangDiagnosis(key, why string) Diagnosis {
-	return Diagnosis{Nodes: len(s.nodes), Refused: map[Refusal]int{{FilterGang, why}: len(s.nodes)}, class: "gang " + key}
+	return Diagnosis{
+		Nodes:   len(s.nodes),
+		Refused: map[Refusal]int{{FilterGang, why}: len(s.nodes)},
+		class:   "gang " + key,
+	}
 }
 
 // placeGang tries the gang's topologies from the narrowest to the widest, and reports whether it succeeded.
@@ -138,8 +144,8 @@ func (s *sharedState) placeGang(plan *Plan, g *Gang, todo, running []*engine.Pod
 	return false
 }
 
-// gangDomains returns the domains of a topology that may fit the pods, tightest first. If members already run, only their
-// domains qualify.
+// gangDomains returns the domains of a topology that may fit the pods, tightest first. If members already run, only
+// their domains qualify.
 func (s *sharedState) gangDomains(label string, todo, running []*engine.Pod) [][]*engine.Node {
 	wanted := map[*engine.Spec]int64{}
 	for _, p := range todo {
@@ -154,9 +160,11 @@ func (s *sharedState) gangDomains(label string, todo, running []*engine.Pod) [][
 	return s.eng.CandidateDomains(label, wanted, among, maxGangDomains)
 }
 
-// placeAtLeast places as many pods as possible on the given nodes (nil: any node). If these are fewer than minPods, it rolls
-// back and returns false.
-func (s *sharedState) placeAtLeast(plan *Plan, todo []*engine.Pod, nodes []*engine.Node, minPods int, opts PlanOptions) bool {
+// placeAtLeast places as many pods as possible on the given nodes (nil: any node). If these are fewer than minPods, it
+// rolls back and returns false.
+func (s *sharedState) placeAtLeast(
+	plan *Plan, todo []*engine.Pod, nodes []*engine.Node, minPods int, opts PlanOptions,
+) bool {
 	savepoint := s.savepoint()
 	part := Plan{Unplaced: map[PodRef]Diagnosis{}, now: plan.now}
 	for _, p := range todo {
@@ -192,7 +200,8 @@ func (s *sharedState) placeAtLeast(plan *Plan, todo []*engine.Pod, nodes []*engi
 		part.Nominate = append(part.Nominate, part.Bind...)
 		part.Bind = nil
 	}
-	plan.Bind, plan.Evict, plan.Nominate = append(plan.Bind, part.Bind...), append(plan.Evict, part.Evict...), append(plan.Nominate, part.Nominate...)
+	plan.Bind, plan.Evict, plan.Nominate =
+		append(plan.Bind, part.Bind...), append(plan.Evict, part.Evict...), append(plan.Nominate, part.Nominate...)
 	if len(part.Nominate) == 0 {
 		plan.Volumes = append(plan.Volumes, part.Volumes...)
 	}

@@ -23,7 +23,13 @@ func addRacks(t testing.TB, s *State) {
 func addGangWorkers(t testing.TB, s *State, gang string, n int, priority int32) {
 	t.Helper()
 	for i := range n {
-		must(t, s.SetPod(Pod{Namespace: "d", Name: fmt.Sprintf("%s-%02d", gang, i), Gang: gang, Priority: priority, Requests: Resources{"cpu": 2}}))
+		must(t, s.SetPod(Pod{
+			Namespace: "d",
+			Name:      fmt.Sprintf("%s-%02d", gang, i),
+			Gang:      gang,
+			Priority:  priority,
+			Requests:  Resources{"cpu": 2},
+		}))
 	}
 }
 
@@ -72,8 +78,8 @@ func TestGang(t *testing.T) {
 	}
 }
 
-// A gang that no longer fits at Commit is not bound in part. New members join the running ones, and preemption evicts the
-// whole gang.
+// A gang that no longer fits at Commit is not bound in part. New members join the running ones, and preemption evicts
+// the whole gang.
 func TestGangStaysWhole(t *testing.T) {
 	s := newTestState(t)
 	addRacks(t, s)
@@ -132,7 +138,11 @@ func TestGangPreempts(t *testing.T) {
 func BenchmarkGang(b *testing.B) {
 	s := newTestState(b)
 	for i := range 5000 {
-		must(b, s.SetNode(Node{Name: fmt.Sprintf("n%04d", i), Allocatable: Resources{"cpu": 64}, Labels: clusterparts.Labels{"block": fmt.Sprint(i * i / 1_000_000)}}))
+		must(b, s.SetNode(Node{
+			Name:        fmt.Sprintf("n%04d", i),
+			Allocatable: Resources{"cpu": 64},
+			Labels:      clusterparts.Labels{"block": fmt.Sprint(i * i / 1_000_000)},
+		}))
 	}
 	must(b, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 1000, Within: []string{"block"}, Required: true}))
 	for i := range 1000 {
@@ -152,7 +162,13 @@ func TestGangPlacesMostConstrainedFirst(t *testing.T) {
 	must(t, s.SetNode(Node{Name: "b", Allocatable: Resources{"cpu": 2}}))
 	must(t, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 2}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "any", Gang: "g", Requests: Resources{"cpu": 1}}))
-	must(t, s.SetPod(Pod{Namespace: "d", Name: "picky", Gang: "g", Requests: Resources{"cpu": 1}, NodeSelector: clusterparts.Labels{"disk": "ssd"}}))
+	must(t, s.SetPod(Pod{
+		Namespace:    "d",
+		Name:         "picky",
+		Gang:         "g",
+		Requests:     Resources{"cpu": 1},
+		NodeSelector: clusterparts.Labels{"disk": "ssd"},
+	}))
 	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 2 {
 		t.Errorf("both fit: %v", plan.Unplaced)
 	}
@@ -183,13 +199,18 @@ func TestGangChangesBeforeCommit(t *testing.T) {
 func TestGangStaysInItsRack(t *testing.T) {
 	s := newTestState(t)
 	for name, rack := range map[string]string{"a1": "a", "a2": "a", "b1": "b"} {
-		must(t, s.SetNode(Node{Name: name, Allocatable: Resources{"cpu": 4}, Labels: clusterparts.Labels{"rack": rack}}))
+		must(t, s.SetNode(Node{
+			Name:        name,
+			Allocatable: Resources{"cpu": 4},
+			Labels:      clusterparts.Labels{"rack": rack},
+		}))
 	}
 	must(t, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 2, Within: []string{"rack"}, Required: true}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "g0", Gang: "g", Node: "a1", Requests: Resources{"cpu": 4}}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "g1", Gang: "g", Node: "a2", Requests: Resources{"cpu": 1}}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "other", Node: "b1", Requests: Resources{"cpu": 2}}))
-	if m := s.Consolidate(MoveOptions{}); slices.ContainsFunc(m.Moves, func(m Move) bool { return m.Pod.Name == "g1" }) {
+	m := s.Consolidate(MoveOptions{})
+	if slices.ContainsFunc(m.Moves, func(m Move) bool { return m.Pod.Name == "g1" }) {
 		t.Errorf("%+v", m)
 	}
 	if m := s.Drain("a2", MoveOptions{}); len(m.Moves) != 0 || len(m.Stuck) != 1 {

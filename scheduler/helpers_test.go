@@ -15,8 +15,12 @@ func TestMain(m *testing.M) { leak.Main(m) }
 func pickRandom[T any](r *rand.Rand, l ...T) T { return l[r.Intn(len(l))] }
 
 func randomNode(r *rand.Rand) Node {
-	n := Node{Name: fmt.Sprint("n", r.Intn(7)), Labels: clusterparts.Labels{"zone": pickRandom(r, "a", "b", "c")},
-		Allocatable: Resources{"cpu": int64(r.Intn(9)), "memory": int64(r.Intn(9)) << pickRandom(r, 0, 0, 30)}, Unschedulable: r.Intn(6) == 0}
+	n := Node{
+		Name:          fmt.Sprint("n", r.Intn(7)),
+		Labels:        clusterparts.Labels{"zone": pickRandom(r, "a", "b", "c")},
+		Allocatable:   Resources{"cpu": int64(r.Intn(9)), "memory": int64(r.Intn(9)) << pickRandom(r, 0, 0, 30)},
+		Unschedulable: r.Intn(6) == 0,
+	}
 	if r.Intn(2) == 0 {
 		n.Allocatable["pods"] = int64(r.Intn(4))
 	}
@@ -34,7 +38,11 @@ func randomNode(r *rand.Rand) Node {
 	}
 	for _, key := range []string{"x", "y"} {
 		if r.Intn(3) == 0 {
-			n.Taints = append(n.Taints, Taint{Key: key, Value: pickRandom(r, "", "1"), Effect: pickRandom(r, NoSchedule, NoExecute, PreferNoSchedule)})
+			n.Taints = append(n.Taints, Taint{
+				Key:    key,
+				Value:  pickRandom(r, "", "1"),
+				Effect: pickRandom(r, NoSchedule, NoExecute, PreferNoSchedule),
+			})
 		}
 	}
 	return n
@@ -47,7 +55,11 @@ func randomSelector(r *rand.Rand) *clusterparts.Selector {
 	case 1:
 		return new(clusterparts.Selector)
 	}
-	s, err := clusterparts.NewSelector(nil, clusterparts.Requirement{Key: "app", Operator: pickRandom(r, clusterparts.OpIn, clusterparts.OpIn, clusterparts.OpNotIn), Values: []string{pickRandom(r, "a", "b")}})
+	s, err := clusterparts.NewSelector(nil, clusterparts.Requirement{
+		Key:      "app",
+		Operator: pickRandom(r, clusterparts.OpIn, clusterparts.OpIn, clusterparts.OpNotIn),
+		Values:   []string{pickRandom(r, "a", "b")},
+	})
 	if err != nil {
 		panic(err)
 	}
@@ -57,13 +69,30 @@ func randomSelector(r *rand.Rand) *clusterparts.Selector {
 func randomNodeTerm(r *rand.Rand) (t NodeTerm) {
 	for range r.Intn(3) {
 		t.Labels = append(t.Labels, pickRandom(r,
-			clusterparts.Requirement{Key: "zone", Operator: clusterparts.OpIn, Values: []string{pickRandom(r, "a", "b"), "c"}},
+			clusterparts.Requirement{
+				Key:      "zone",
+				Operator: clusterparts.OpIn,
+				Values:   []string{pickRandom(r, "a", "b"), "c"},
+			},
 			clusterparts.Requirement{Key: "disk", Operator: clusterparts.OpNotIn, Values: []string{"ssd"}},
-			clusterparts.Requirement{Key: "disk", Operator: pickRandom(r, clusterparts.OpExists, clusterparts.OpDoesNotExist)},
-			clusterparts.Requirement{Key: "disk", Operator: pickRandom(r, OpGt, OpLt), Values: []string{pickRandom(r, "5", "9")}}))
+			clusterparts.Requirement{
+				Key:      "disk",
+				Operator: pickRandom(r, clusterparts.OpExists, clusterparts.OpDoesNotExist),
+			},
+			clusterparts.Requirement{
+				Key:      "disk",
+				Operator: pickRandom(r, OpGt, OpLt),
+				Values:   []string{pickRandom(r, "5", "9")},
+			}))
 	}
 	if r.Intn(4) == 0 {
-		t.Names = []clusterparts.Requirement{{Key: "metadata.name", Operator: pickRandom(r, clusterparts.OpIn, clusterparts.OpNotIn), Values: []string{fmt.Sprint("n", r.Intn(7))}}}
+		t.Names = []clusterparts.Requirement{
+			{
+				Key:      "metadata.name",
+				Operator: pickRandom(r, clusterparts.OpIn, clusterparts.OpNotIn),
+				Values:   []string{fmt.Sprint("n", r.Intn(7))},
+			},
+		}
 	}
 	return t
 }
@@ -86,17 +115,31 @@ func numberedPodRef(i int) PodRef { return PodRef{[]string{"d", "d", "e"}[i%3], 
 
 func randomPod(r *rand.Rand) Pod {
 	i := r.Intn(20)
-	p := Pod{Namespace: numberedPodRef(i).Namespace, Name: numberedPodRef(i).Name, Priority: int32(r.Intn(3)), Labels: clusterparts.Labels{"app": pickRandom(r, "a", "b", "c")},
-		Requests: Resources{"cpu": int64(r.Intn(4)), "memory": int64(r.Intn(4)) << pickRandom(r, 0, 0, 30)}, Finished: r.Intn(12) == 0, Terminating: r.Intn(12) == 0}
+	p := Pod{
+		Namespace:   numberedPodRef(i).Namespace,
+		Name:        numberedPodRef(i).Name,
+		Priority:    int32(r.Intn(3)),
+		Labels:      clusterparts.Labels{"app": pickRandom(r, "a", "b", "c")},
+		Requests:    Resources{"cpu": int64(r.Intn(4)), "memory": int64(r.Intn(4)) << pickRandom(r, 0, 0, 30)},
+		Finished:    r.Intn(12) == 0,
+		Terminating: r.Intn(12) == 0,
+	}
 	some := func(n int) bool { return r.Intn(n) == 0 }
 	if some(5) {
 		p.Requests["gpu"] = 1
 	}
 	if some(3) {
-		p.NodeSelector = clusterparts.Labels{"zone": pickRandom(r, "a", "b"), pickRandom(r, "disk", "zone"): pickRandom(r, "ssd", "a")}
+		p.NodeSelector = clusterparts.Labels{
+			"zone":                        pickRandom(r, "a", "b"),
+			pickRandom(r, "disk", "zone"): pickRandom(r, "ssd", "a"),
+		}
 	}
 	for range r.Intn(3) {
-		t := Toleration{Key: pickRandom(r, "x", "y", "node.kubernetes.io/unschedulable"), Operator: pickRandom(r, "", OpEqual, OpExists), Effect: pickRandom(r, "", NoSchedule, NoExecute, PreferNoSchedule)}
+		t := Toleration{
+			Key:      pickRandom(r, "x", "y", "node.kubernetes.io/unschedulable"),
+			Operator: pickRandom(r, "", OpEqual, OpExists),
+			Effect:   pickRandom(r, "", NoSchedule, NoExecute, PreferNoSchedule),
+		}
 		if t.Operator != OpExists {
 			t.Value = pickRandom(r, "", "1")
 		} else if some(4) {
@@ -121,7 +164,14 @@ func randomPod(r *rand.Rand) Pod {
 	}
 	for _, key := range []string{"zone", "host", "disk"} {
 		if some(6) {
-			c := Spread{MaxSkew: 1 + r.Int31n(2), TopologyKey: key, Selector: randomSelector(r), Soft: some(3), IgnoreAffinity: some(3), HonorTaints: some(3)}
+			c := Spread{
+				MaxSkew:        1 + r.Int31n(2),
+				TopologyKey:    key,
+				Selector:       randomSelector(r),
+				Soft:           some(3),
+				IgnoreAffinity: some(3),
+				HonorTaints:    some(3),
+			}
 			if !c.Soft {
 				c.MinDomains = r.Int31n(4)
 			}
@@ -129,7 +179,13 @@ func randomPod(r *rand.Rand) Pod {
 		}
 	}
 	if some(6) {
-		p.HostPorts = []HostPort{{IP: pickRandom(r, netip.Addr{}, netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.2")), Protocol: pickRandom(r, clusterparts.TCP, clusterparts.UDP), Port: uint16(80 + r.Intn(2))}}
+		p.HostPorts = []HostPort{
+			{
+				IP:       pickRandom(r, netip.Addr{}, netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.2")),
+				Protocol: pickRandom(r, clusterparts.TCP, clusterparts.UDP),
+				Port:     uint16(80 + r.Intn(2)),
+			},
+		}
 	}
 	if some(20) {
 		p.Gates = []string{"wait"}

@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler/internal/kube"
 )
 
-// UnmarshalJSON decodes a v1 Node. If status.allocatable is missing, status.capacity is used. Unknown and invalid fields are
-// treated as in [State.SetNode]. The error joins a [*clusterparts.FieldError] for each invalid field.
+// UnmarshalJSON decodes a v1 Node. If status.allocatable is missing, status.capacity is used. Unknown and invalid
+// fields are treated as in [State.SetNode]. The error joins a [*clusterparts.FieldError] for each invalid field.
 func (n *Node) UnmarshalJSON(data []byte) error {
 	var k kube.Node
 	l := manifest.Decode(data, &k)
@@ -58,13 +58,13 @@ func (n Node) MarshalJSON() ([]byte, error) {
 	return json.Marshal(k)
 }
 
-// UnmarshalJSON decodes a v1 Pod. Requests become the effective requests, as in kube-scheduler: the sum over containers and
-// sidecars, or the peak during initialization if that is higher; pod-level requests override it, and the overhead is added. A
-// missing request defaults to the limit. During an in-place resize the larger of spec and status counts, or the status alone
-// if the resize is infeasible. Unsupported constraints are listed in Unread.
+// UnmarshalJSON decodes a v1 Pod. Requests become the effective requests, as in kube-scheduler: the sum over containers
+// and sidecars, or the peak during initialization if that is higher; pod-level requests override it, and the overhead
+// is added. A missing request defaults to the limit. During an in-place resize the larger of spec and status counts, or
+// the status alone if the resize is infeasible. Unsupported constraints are listed in Unread.
 //
-// Unknown and invalid fields are treated as in [State.SetPod]: outside the status, they are errors for a pod that waits for a
-// node. The error joins a [*clusterparts.FieldError] for each.
+// Unknown and invalid fields are treated as in [State.SetPod]: outside the status, they are errors for a pod that waits
+// for a node. The error joins a [*clusterparts.FieldError] for each.
 func (p *Pod) UnmarshalJSON(data []byte) error {
 	var k kube.Pod
 	l := manifest.Decode(data, &k)
@@ -94,7 +94,9 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 		v.Priority = *k.Spec.Priority
 	}
 	for _, t := range k.Spec.Tolerations {
-		v.Tolerations = append(v.Tolerations, Toleration{t.Key, Operator(t.Operator), t.Value, Effect(t.Effect), t.TolerationSeconds})
+		v.Tolerations = append(v.Tolerations, Toleration{
+			t.Key, Operator(t.Operator), t.Value, Effect(t.Effect), t.TolerationSeconds,
+		})
 	}
 	v.Requests, v.DaemonSet = k.EffectiveRequests(&l), k.OwningDaemonSet(&l)
 	if resource, milli := k.Spec.DeviceShare(&l); milli > 0 {
@@ -102,7 +104,10 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 		if n, ok := k.Metadata.Annotations[annotationDevice]; ok && v.Node != "" {
 			device, err := strconv.ParseInt(n, 10, 32)
 			if err != nil {
-				l = append(l, manifest.Fault{Path: "metadata.annotations[" + annotationDevice + "]", Reason: fmt.Sprintf("%q is not a number", n)})
+				l = append(l, manifest.Fault{
+					Path:   "metadata.annotations[" + annotationDevice + "]",
+					Reason: fmt.Sprintf("%q is not a number", n),
+				})
 			}
 			v.Share.Device = int32(device)
 		}
@@ -122,8 +127,16 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 		TypeMeta: manifest.TypeMeta{APIVersion: "v1", Kind: "Pod"},
 		Metadata: manifest.Meta{Namespace: p.Namespace, Name: p.Name, Labels: p.Labels},
 		Spec: kube.PodSpec{
-			PodSpec: shared.PodSpec{NodeName: p.Node}, NodeSelector: p.NodeSelector, Priority: &p.Priority, SchedulerName: p.Profile,
-			Containers: []kube.Container{{Container: shared.Container{Name: "pod"}, Resources: kube.Resources{Requests: kube.FormatQuantities(p.Requests)}}},
+			PodSpec:       shared.PodSpec{NodeName: p.Node},
+			NodeSelector:  p.NodeSelector,
+			Priority:      &p.Priority,
+			SchedulerName: p.Profile,
+			Containers: []kube.Container{
+				{
+					Container: shared.Container{Name: "pod"},
+					Resources: kube.Resources{Requests: kube.FormatQuantities(p.Requests)},
+				},
+			},
 		},
 		Status: kube.PodStatus{PodStatus: shared.PodStatus{Phase: "Pending"}, NominatedNodeName: p.Nominated},
 	}
@@ -144,8 +157,13 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 			Value: t.Value, Effect: string(t.Effect), TolerationSeconds: t.Seconds})
 	}
 	if sh := p.Share; sh.Milli > 0 {
-		k.Spec.Containers = append(k.Spec.Containers, kube.Container{Container: shared.Container{Name: "share"}, Resources: kube.Resources{
-			Requests: kube.Quantities{sh.Resource: json.RawMessage(`"` + kube.FormatQuantity("cpu", int64(sh.Milli)) + `"`)}}})
+		k.Spec.Containers = append(k.Spec.Containers, kube.Container{
+			Container: shared.Container{Name: "share"},
+			Resources: kube.Resources{
+				Requests: kube.Quantities{
+					sh.Resource: json.RawMessage(`"` + kube.FormatQuantity("cpu", int64(sh.Milli)) + `"`),
+				}},
+		})
 		if sh.Device > 0 {
 			k.Metadata.Annotations = map[string]string{annotationDevice: strconv.Itoa(int(sh.Device))}
 		}

@@ -7,8 +7,8 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler/internal/kube"
 )
 
-// decodeConstraints reads a pod's scheduling constraints with the API server's defaulting: matchLabelKeys are merged into
-// selectors, and the ports of a hostNetwork pod become host ports.
+// decodeConstraints reads a pod's scheduling constraints with the API server's defaulting: matchLabelKeys are merged
+// into selectors, and the ports of a hostNetwork pod become host ports.
 func decodeConstraints(s *kube.PodSpec, p *Pod, l *[]manifest.Fault) {
 	for _, g := range s.SchedulingGates {
 		p.Gates = append(p.Gates, g.Name)
@@ -18,10 +18,16 @@ func decodeConstraints(s *kube.PodSpec, p *Pod, l *[]manifest.Fault) {
 	}
 	for i, c := range s.TopologySpreadConstraints {
 		path := elementPath(pathSpread, i)
-		t := Spread{MaxSkew: c.MaxSkew, TopologyKey: c.TopologyKey, Selector: kube.MergeLabelKeys(c.LabelSelector, p.Labels, c.MatchLabelKeys, nil)}
+		t := Spread{
+			MaxSkew:     c.MaxSkew,
+			TopologyKey: c.TopologyKey,
+			Selector:    kube.MergeLabelKeys(c.LabelSelector, p.Labels, c.MatchLabelKeys, nil),
+		}
 		t.Soft = kube.ParseEither(path+".whenUnsatisfiable", c.WhenUnsatisfiable, "ScheduleAnyway", "DoNotSchedule", l)
-		t.IgnoreAffinity = c.NodeAffinityPolicy != "" && kube.ParseEither(path+".nodeAffinityPolicy", c.NodeAffinityPolicy, "Ignore", "Honor", l)
-		t.HonorTaints = c.NodeTaintsPolicy != "" && kube.ParseEither(path+".nodeTaintsPolicy", c.NodeTaintsPolicy, "Honor", "Ignore", l)
+		t.IgnoreAffinity = c.NodeAffinityPolicy != "" &&
+			kube.ParseEither(path+".nodeAffinityPolicy", c.NodeAffinityPolicy, "Ignore", "Honor", l)
+		t.HonorTaints = c.NodeTaintsPolicy != "" &&
+			kube.ParseEither(path+".nodeTaintsPolicy", c.NodeTaintsPolicy, "Honor", "Ignore", l)
 		if c.MinDomains != nil {
 			t.MinDomains = *c.MinDomains
 			if t.MinDomains == 0 {
@@ -48,11 +54,19 @@ func decodeAffinity(a *kube.Affinity, p *Pod, l *[]manifest.Fault) {
 			}
 		}
 		for _, t := range n.Preferred {
-			p.PreferNodes = append(p.PreferNodes, PreferredNodes{t.Weight, NodeTerm{t.Preference.MatchExpressions, t.Preference.MatchFields}})
+			p.PreferNodes = append(p.PreferNodes, PreferredNodes{
+				t.Weight,
+				NodeTerm{t.Preference.MatchExpressions, t.Preference.MatchFields},
+			})
 		}
 	}
 	term := func(t kube.PodTerm) PodTerm {
-		return PodTerm{kube.MergeLabelKeys(t.LabelSelector, p.Labels, t.MatchLabelKeys, t.MismatchLabelKeys), t.Namespaces, t.NamespaceSelector, t.TopologyKey}
+		return PodTerm{
+			kube.MergeLabelKeys(t.LabelSelector, p.Labels, t.MatchLabelKeys, t.MismatchLabelKeys),
+			t.Namespaces,
+			t.NamespaceSelector,
+			t.TopologyKey,
+		}
 	}
 	if n := a.PodAffinity; n != nil {
 		for _, t := range n.Required {
@@ -85,7 +99,12 @@ func encodeConstraints(s *kube.PodSpec, p *Pod) {
 		s.Containers[0].Ports = append(s.Containers[0].Ports, port)
 	}
 	for _, t := range p.Spread {
-		c := kube.Spread{MaxSkew: t.MaxSkew, TopologyKey: t.TopologyKey, WhenUnsatisfiable: "DoNotSchedule", LabelSelector: t.Selector}
+		c := kube.Spread{
+			MaxSkew:           t.MaxSkew,
+			TopologyKey:       t.TopologyKey,
+			WhenUnsatisfiable: "DoNotSchedule",
+			LabelSelector:     t.Selector,
+		}
 		if t.Soft {
 			c.WhenUnsatisfiable = "ScheduleAnyway"
 		}
@@ -106,13 +125,24 @@ func encodeConstraints(s *kube.PodSpec, p *Pod) {
 		if node.Required == nil {
 			node.Required = &kube.NodeTerms{}
 		}
-		node.Required.NodeSelectorTerms = append(node.Required.NodeSelectorTerms, kube.NodeTerm{MatchExpressions: t.Labels, MatchFields: t.Names})
+		node.Required.NodeSelectorTerms = append(node.Required.NodeSelectorTerms, kube.NodeTerm{
+			MatchExpressions: t.Labels,
+			MatchFields:      t.Names,
+		})
 	}
 	for _, t := range p.PreferNodes {
-		node.Preferred = append(node.Preferred, kube.PreferredNodes{Weight: t.Weight, Preference: kube.NodeTerm{MatchExpressions: t.Term.Labels, MatchFields: t.Term.Names}})
+		node.Preferred = append(node.Preferred, kube.PreferredNodes{
+			Weight:     t.Weight,
+			Preference: kube.NodeTerm{MatchExpressions: t.Term.Labels, MatchFields: t.Term.Names},
+		})
 	}
 	term := func(t PodTerm) kube.PodTerm {
-		return kube.PodTerm{LabelSelector: t.Selector, Namespaces: t.Namespaces, TopologyKey: t.TopologyKey, NamespaceSelector: t.NamespaceSelector}
+		return kube.PodTerm{
+			LabelSelector:     t.Selector,
+			Namespaces:        t.Namespaces,
+			TopologyKey:       t.TopologyKey,
+			NamespaceSelector: t.NamespaceSelector,
+		}
 	}
 	for _, t := range p.PodAffinity {
 		near.Required = append(near.Required, term(t))
@@ -124,7 +154,10 @@ func encodeConstraints(s *kube.PodSpec, p *Pod) {
 		if t.Weight > 0 {
 			near.Preferred = append(near.Preferred, kube.PreferredPods{Weight: t.Weight, PodAffinityTerm: term(t.Term)})
 		} else {
-			apart.Preferred = append(apart.Preferred, kube.PreferredPods{Weight: -t.Weight, PodAffinityTerm: term(t.Term)})
+			apart.Preferred = append(apart.Preferred, kube.PreferredPods{
+				Weight:          -t.Weight,
+				PodAffinityTerm: term(t.Term),
+			})
 		}
 	}
 	a := kube.Affinity{}

@@ -55,8 +55,11 @@ func TestParseQuantity(t *testing.T) {
 	if got, err := ParseQuantity("memory", "7Ei"); err != nil || got != 7<<60 {
 		t.Errorf("7Ei: %d, %v", got, err)
 	}
-	for _, s := range []string{"", "-", "+", ".", "1.2.3", "1 ", " 1", "1KI", "1K", "1ki", "1i", "e3", "1e", "1e1.5", "--1", "+-1", "0x10", "1_000", "NaN",
-		"8Ei", "9223372036854775808", "1e19", "1e100000", "1EE", strings.Repeat("1", 200)} {
+	for _, s := range []string{
+		"", "-", "+", ".", "1.2.3", "1 ", " 1", "1KI", "1K", "1ki", "1i", "e3", "1e", "1e1.5", "--1", "+-1", "0x10",
+		"1_000", "NaN",
+		"8Ei", "9223372036854775808", "1e19", "1e100000", "1EE", strings.Repeat("1", 200),
+	} {
 		if got, err := ParseQuantity("memory", s); err == nil {
 			t.Errorf("%q was taken as %d", s, got)
 		}
@@ -64,7 +67,9 @@ func TestParseQuantity(t *testing.T) {
 }
 
 func FuzzQuantity(f *testing.F) {
-	for _, s := range []string{"1", "0.5", "500m", "1e3", "1E", "1Ei", "-3", "1e-300", "12345.678Ki", "9223372036854775807"} {
+	for _, s := range []string{
+		"1", "0.5", "500m", "1e3", "1E", "1Ei", "-3", "1e-300", "12345.678Ki", "9223372036854775807",
+	} {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
@@ -85,8 +90,10 @@ func TestPodRequestsAreTheEffectiveOnes(t *testing.T) {
 		spec string
 		want Resources
 	}{
-		"sum of containers": {`"containers":[{"name":"a","resources":{"requests":{"cpu":"100m","memory":"1Gi"}}},{"name":"b","resources":{"requests":{"cpu":1}}}]`,
-			Resources{"cpu": 1100, "memory": 1 << 30}},
+		"sum of containers": {
+			`"containers":[{"name":"a","resources":{"requests":{"cpu":"100m","memory":"1Gi"}}},{"name":"b","resources":{"requests":{"cpu":1}}}]`,
+			Resources{"cpu": 1100, "memory": 1 << 30},
+		},
 		"an init container that needs more": {`"containers":[{"name":"a","resources":{"requests":{"cpu":"100m","memory":"1Gi"}}}],
 			"initContainers":[{"name":"i","resources":{"requests":{"cpu":"2"}}},{"name":"j","resources":{"requests":{"cpu":"1"}}}]`,
 			Resources{"cpu": 2000, "memory": 1 << 30}},
@@ -96,15 +103,19 @@ func TestPodRequestsAreTheEffectiveOnes(t *testing.T) {
 		"sidecars and containers": {`"containers":[{"name":"a","resources":{"requests":{"cpu":"1"}}}],
 			"initContainers":[{"name":"s","restartPolicy":"Always","resources":{"requests":{"cpu":"500m"}}}]`,
 			Resources{"cpu": 1500}},
-		"limits stand for requests": {`"containers":[{"name":"a","resources":{"limits":{"cpu":"1","memory":"2Gi"},"requests":{"cpu":"500m"}}}]`,
-			Resources{"cpu": 500, "memory": 2 << 30}},
+		"limits stand for requests": {
+			`"containers":[{"name":"a","resources":{"limits":{"cpu":"1","memory":"2Gi"},"requests":{"cpu":"500m"}}}]`,
+			Resources{"cpu": 500, "memory": 2 << 30},
+		},
 		"those of the pod replace, and overhead is on top": {`"containers":[{"name":"a","resources":{"requests":{"cpu":"1","gpu.example/x":"1"}}}],
 			"resources":{"requests":{"cpu":"3","gpu.example/x":"7"}},"overhead":{"cpu":"250m"}`,
 			Resources{"cpu": 3250, "gpu.example/x": 1}},
 		"none": {`"containers":[{"name":"a"}]`, nil},
 	} {
 		var p Pod
-		if err := json.Unmarshal([]byte(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{`+c.spec+`}}`), &p); err != nil {
+		err := json.Unmarshal([]byte(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{`+c.spec+`}}`),
+			&p)
+		if err != nil {
 			t.Errorf("%s: %v", name, err)
 		} else if !maps.Equal(p.Requests, c.want) {
 			t.Errorf("%s: %v, want %v", name, p.Requests, c.want)
@@ -140,7 +151,8 @@ func TestRequestsDuringResize(t *testing.T) {
 	} {
 		var p Pod
 		must(t, json.Unmarshal([]byte(`{"metadata":{"name":"p"},"spec":{`+c.spec+
-			`"nodeName":"n","containers":[{"name":"app","resources":{"requests":{"cpu":2}}}]},"status":{`+c.status+`}}`), &p))
+			`"nodeName":"n","containers":[{"name":"app","resources":{"requests":{"cpu":2}}}]},"status":{`+c.status+
+			`}}`), &p))
 		if p.Requests["cpu"] != 1000*c.cpu || p.Unread != nil {
 			t.Errorf("%s: %v, unread %v; want %d cpu", name, p.Requests, p.Unread, c.cpu)
 		}
@@ -171,26 +183,55 @@ func TestManifests(t *testing.T) {
 	five := int64(5)
 	var p Pod
 	must(t, json.Unmarshal([]byte(podManifest), &p))
-	want := Pod{Namespace: "shop", Name: "web-0", Labels: clusterparts.Labels{"app": "web"}, Node: "n1", Priority: 7,
-		Requests: Resources{"cpu": 250}, NodeSelector: clusterparts.Labels{"disk": "ssd"}, Tolerations: []Toleration{{Key: "k", Operator: OpEqual, Value: "v", Effect: NoExecute, Seconds: &five}},
-		Gates: []string{"example.com/wait"},
+	want := Pod{
+		Namespace:    "shop",
+		Name:         "web-0",
+		Labels:       clusterparts.Labels{"app": "web"},
+		Node:         "n1",
+		Priority:     7,
+		Requests:     Resources{"cpu": 250},
+		NodeSelector: clusterparts.Labels{"disk": "ssd"},
+		Tolerations:  []Toleration{{Key: "k", Operator: OpEqual, Value: "v", Effect: NoExecute, Seconds: &five}},
+		Gates:        []string{"example.com/wait"},
 		NodeAffinity: []NodeTerm{{[]clusterparts.Requirement{{Key: "cores", Operator: OpGt, Values: []string{"8"}}},
-			[]clusterparts.Requirement{{Key: "metadata.name", Operator: clusterparts.OpNotIn, Values: []string{"n7"}}}}},
-		PreferNodes:     []PreferredNodes{{5, NodeTerm{Labels: []clusterparts.Requirement{{Key: "disk", Operator: clusterparts.OpExists}}}}},
-		PodAntiAffinity: []PodTerm{{Selector: mustParseSelector(t, "app=web"), TopologyKey: clusterparts.LabelHostname}},
-		PreferPods: []PreferredPods{{3, PodTerm{Selector: mustParseSelector(t, "app=db"), NamespaceSelector: mustParseSelector(t, ""), TopologyKey: "zone"}},
-			{-4, PodTerm{Selector: mustParseSelector(t, "a,app!=web"), Namespaces: []string{"x"}, TopologyKey: "zone"}}},
-		Spread: []Spread{{MaxSkew: 2, TopologyKey: "zone", Selector: mustParseSelector(t, "a=b,app=web"), MinDomains: 3, HonorTaints: true},
-			{MaxSkew: 1, TopologyKey: "zone", Soft: true, IgnoreAffinity: true}},
-		HostPorts: []HostPort{{Protocol: clusterparts.TCP, Port: 8081}, {IP: netip.MustParseAddr("10.0.0.1"), Protocol: clusterparts.UDP, Port: 53}},
-		Claims:    []string{"x"}}
+			[]clusterparts.Requirement{
+				{Key: "metadata.name", Operator: clusterparts.OpNotIn, Values: []string{"n7"}},
+			}}},
+		PreferNodes: []PreferredNodes{
+			{5, NodeTerm{Labels: []clusterparts.Requirement{{Key: "disk", Operator: clusterparts.OpExists}}}},
+		},
+		PodAntiAffinity: []PodTerm{
+			{Selector: mustParseSelector(t, "app=web"), TopologyKey: clusterparts.LabelHostname},
+		},
+		PreferPods: []PreferredPods{
+			{3, PodTerm{Selector: mustParseSelector(t, "app=db"), NamespaceSelector: mustParseSelector(t, ""), TopologyKey: "zone"}},
+			{
+				-4,
+				PodTerm{Selector: mustParseSelector(t, "a,app!=web"), Namespaces: []string{"x"}, TopologyKey: "zone"},
+			},
+		},
+		Spread: []Spread{
+			{MaxSkew: 2, TopologyKey: "zone", Selector: mustParseSelector(t, "a=b,app=web"), MinDomains: 3, HonorTaints: true},
+			{MaxSkew: 1, TopologyKey: "zone", Soft: true, IgnoreAffinity: true},
+		},
+		HostPorts: []HostPort{
+			{Protocol: clusterparts.TCP, Port: 8081},
+			{IP: netip.MustParseAddr("10.0.0.1"), Protocol: clusterparts.UDP, Port: 53},
+		},
+		Claims: []string{"x"},
+	}
 	if !reflect.DeepEqual(p, want) {
 		t.Errorf("pod is\n%+v, want\n%+v", p, want)
 	}
 	var n Node
 	must(t, json.Unmarshal([]byte(nodeManifest), &n))
-	wantNode := Node{Name: "n1", Labels: clusterparts.Labels{"disk": "ssd"}, Unschedulable: true, Taints: []Taint{{Key: "k", Value: "v", Effect: NoSchedule}},
-		Allocatable: Resources{"cpu": 3800, "memory": 7 << 30, "pods": 110}}
+	wantNode := Node{
+		Name:          "n1",
+		Labels:        clusterparts.Labels{"disk": "ssd"},
+		Unschedulable: true,
+		Taints:        []Taint{{Key: "k", Value: "v", Effect: NoSchedule}},
+		Allocatable:   Resources{"cpu": 3800, "memory": 7 << 30, "pods": 110},
+	}
 	if !reflect.DeepEqual(n, wantNode) {
 		t.Errorf("node is\n%+v, want\n%+v", n, wantNode)
 	}
@@ -218,7 +259,8 @@ func mustParseSelector(t *testing.T, text string) *clusterparts.Selector {
 func TestInvalidManifests(t *testing.T) {
 	for text, want := range map[string][]string{
 		`{"kind":"Pod","apiVersion":"v1","metadata":{"name":"p"},"spec":{"containers":[{"name":"a","resources":{"requests":{"cpu":"-1","memory":"1Gb","x":"8Ei"}}}],"nodeNam":"n"}}`: {
-			"spec.containers[0].resources.requests[cpu]", "spec.containers[0].resources.requests[memory]", "spec.containers[0].resources.requests[x]", "spec.nodeNam"},
+			"spec.containers[0].resources.requests[cpu]", "spec.containers[0].resources.requests[memory]",
+			"spec.containers[0].resources.requests[x]", "spec.nodeNam"},
 		`{"kind":"Pod","apiVersion":"v1","metadata":{},"spec":{"containers":[],"tolerations":[{"operator":"Some","effect":"Never"}]}}`: {
 			"metadata.name", "spec.tolerations[0].operator", "spec.tolerations[0].effect"},
 		`{"kind":"Pod","apiVersion":"v1","metadata":{"name":"p"},"spec":{"containers":[{"name":"a","resources":{"requests":{"cpu":"4E","memory":"7Ei"}}},{"name":"b","resources":{"requests":{"memory":"7Ei"}}}]}}`: {
@@ -227,7 +269,8 @@ func TestInvalidManifests(t *testing.T) {
 			"affinity":{"nodeAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":{"nodeSelectorTerms":[]},"preferredDuringSchedulingIgnoredDuringExecution":[{"weight":0,"preference":{"matchExpressions":[{"key":"a","operator":"Gt","values":["x"]}],"matchFields":[{"key":"name","operator":"In","values":["x"]}]}}]},
 			"podAntiAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":[{"labelSelector":{},"topologyKey":""}]}},
 			"topologySpreadConstraints":[{"maxSkew":0,"topologyKey":"z","whenUnsatisfiable":"Never","minDomains":0}]}}`: {
-			"containers[0].ports[0].hostIP", "nodeSelectorTerms", "[0].weight", "preference.matchExpressions", "matchFields[0]", "podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey",
+			"containers[0].ports[0].hostIP", "nodeSelectorTerms", "[0].weight", "preference.matchExpressions",
+			"matchFields[0]", "podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey",
 			"whenUnsatisfiable", "maxSkew", "minDomains"},
 		`{"kind":"Deployment","apiVersion":"v1","metadata":{"name":"p"},"spec":{"containers":[]}}`: {"kind"},
 	} {
@@ -248,8 +291,12 @@ func TestInvalidManifests(t *testing.T) {
 		}
 	}
 	var n Node
-	err := json.Unmarshal([]byte(`{"kind":"Node","apiVersion":"v1","metadata":{"name":"n"},"spec":{"taints":[{"key":"","effect":"x"},{"key":"a","effect":"NoSchedule"},{"key":"a","value":"b","effect":"NoSchedule"}]},"status":{"allocatable":{"cpu":"1x"}}}`), &n)
-	for _, w := range []string{"spec.taints[0].key", "spec.taints[0].effect", "spec.taints[2]", "status.allocatable[cpu]"} {
+	err := json.Unmarshal(
+		[]byte(`{"kind":"Node","apiVersion":"v1","metadata":{"name":"n"},"spec":{"taints":[{"key":"","effect":"x"},{"key":"a","effect":"NoSchedule"},{"key":"a","value":"b","effect":"NoSchedule"}]},"status":{"allocatable":{"cpu":"1x"}}}`), &n,
+	)
+	for _, w := range []string{
+		"spec.taints[0].key", "spec.taints[0].effect", "spec.taints[2]", "status.allocatable[cpu]",
+	} {
 		if err == nil || !strings.Contains(err.Error(), w) {
 			t.Errorf("%s is not named in %v", w, err)
 		}
@@ -285,17 +332,35 @@ func TestBadValuesAreRefusedWhole(t *testing.T) {
 	s := newTestState(t)
 	must(t, s.SetNode(Node{Name: "n", Allocatable: Resources{"cpu": 1}}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "p", Requests: Resources{"cpu": 1}}))
-	for _, n := range []Node{{}, {Name: "a/b"}, {Name: "BAD NODE"}, {Name: "BAD"}, {Name: "a_b"}, {Name: strings.Repeat("a", 254)},
-		{Name: "n", Allocatable: Resources{"cpu": -1}}, {Name: "n", Allocatable: Resources{"": 1}},
-		{Name: "n", Allocatable: Resources{"cpu": math.MaxInt64}}, {Name: "n", Taints: []Taint{{Key: "k"}}}, {Name: "n", Labels: clusterparts.Labels{"-": "x"}}} {
+	for _, n := range []Node{
+		{},
+		{Name: "a/b"},
+		{Name: "BAD NODE"},
+		{Name: "BAD"},
+		{Name: "a_b"},
+		{Name: strings.Repeat("a", 254)},
+		{Name: "n", Allocatable: Resources{"cpu": -1}},
+		{Name: "n", Allocatable: Resources{"": 1}},
+		{Name: "n", Allocatable: Resources{"cpu": math.MaxInt64}},
+		{Name: "n", Taints: []Taint{{Key: "k"}}},
+		{Name: "n", Labels: clusterparts.Labels{"-": "x"}},
+	} {
 		var fe *clusterparts.FieldError
 		if err := s.SetNode(n); !errors.As(err, &fe) {
 			t.Errorf("%+v: %v", n, err)
 		}
 	}
-	for _, p := range []Pod{{}, {Namespace: "d", Name: "BAD!"}, {Namespace: "a.b", Name: "p"}, {Namespace: "d", Name: "p", Node: "N"}, {Name: "p"},
-		{Namespace: "d", Name: "p", Requests: Resources{"cpu": -1}}, {Namespace: "d", Name: "p", Requests: Resources{"pods": 1}},
-		{Namespace: "d", Name: "p", Requests: Resources{"x": math.MaxInt64}}, {Namespace: "d", Name: "p", Tolerations: []Toleration{{Operator: OpEqual}}}} {
+	for _, p := range []Pod{
+		{},
+		{Namespace: "d", Name: "BAD!"},
+		{Namespace: "a.b", Name: "p"},
+		{Namespace: "d", Name: "p", Node: "N"},
+		{Name: "p"},
+		{Namespace: "d", Name: "p", Requests: Resources{"cpu": -1}},
+		{Namespace: "d", Name: "p", Requests: Resources{"pods": 1}},
+		{Namespace: "d", Name: "p", Requests: Resources{"x": math.MaxInt64}},
+		{Namespace: "d", Name: "p", Tolerations: []Toleration{{Operator: OpEqual}}},
+	} {
 		var fe *clusterparts.FieldError
 		if err := s.SetPod(p); !errors.As(err, &fe) {
 			t.Errorf("%+v: %v", p, err)
@@ -307,7 +372,8 @@ func TestBadValuesAreRefusedWhole(t *testing.T) {
 	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 1 {
 		t.Errorf("%+v", plan)
 	}
-	if _, err := s.Commit(Plan{Version: 1 << 40, Bind: []Placement{{Pod: PodRef{"d", "p"}, Node: "n"}}}); !errors.Is(err, ErrForeign) {
+	_, err := s.Commit(Plan{Version: 1 << 40, Bind: []Placement{{Pod: PodRef{"d", "p"}, Node: "n"}}})
+	if !errors.Is(err, ErrForeign) {
 		t.Errorf("a plan of another state: %v", err)
 	}
 }

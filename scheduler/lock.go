@@ -1,11 +1,12 @@
 package scheduler
 
-// A State and all its forks share one mutex, and every method holds it exclusively: even a read may have to switch the shared
-// data to the caller's version. The three ways to take it differ in what they do about the undo log (undo.go) and in where
-// the engine's events go.
+// A State and all its forks share one mutex, and every method holds it exclusively: even a read may have to switch the
+// shared data to the caller's version. The three ways to take it differ in what they do about the undo log (undo.go)
+// and in where the engine's events go.
 
-// lockForRead locks mu and switches to the version of s. The last plan may still be applied, so the caller may read only what
-// tentative changes leave alone: which objects exist and where pods are bound, but not free resources or nominations.
+// lockForRead locks mu and switches to the version of s. The last plan may still be applied, so the caller may read
+// only what tentative changes leave alone: which objects exist and where pods are bound, but not free resources or
+// nominations.
 func (s *State) lockForRead() {
 	s.mu.Lock()
 	s.lockedBy = s
@@ -24,8 +25,8 @@ func (s *State) lockForWrite() {
 	s.rollbackAll()
 }
 
-// lockForSimulation is lockForWrite for a caller that makes only tentative changes, whose events must wake no pod. Unlock with
-// endSimulation.
+// lockForSimulation is lockForWrite for a caller that makes only tentative changes, whose events must wake no pod.
+// Unlock with endSimulation.
 func (s *State) lockForSimulation() {
 	s.lockForWrite()
 	s.eng.Events = &s.simulatedEvents

@@ -14,8 +14,8 @@ type Move struct {
 	From, To string
 }
 
-// Moves is a proposal; the State is unchanged. If the moves are made in order, none violates a constraint or overcommits a
-// node.
+// Moves is a proposal; the State is unchanged. If the moves are made in order, none violates a constraint or
+// overcommits a node.
 type Moves struct {
 	Moves   []Move
 	Emptied []string             // nodes that are left with only DaemonSet pods
@@ -41,7 +41,12 @@ type moveSimulation struct {
 func (s *State) simulateMoves(opts MoveOptions, f func(*moveSimulation)) Moves {
 	s.lockForSimulation()
 	defer s.endSimulation()
-	m := &moveSimulation{sharedState: s.sharedState, opts: opts, received: map[*engine.Node]int{}, result: Moves{Stuck: map[PodRef]Diagnosis{}}}
+	m := &moveSimulation{
+		sharedState: s.sharedState,
+		opts:        opts,
+		received:    map[*engine.Node]int{},
+		result:      Moves{Stuck: map[PodRef]Diagnosis{}},
+	}
 	f(m)
 	return m.result
 }
@@ -50,7 +55,8 @@ func (s *State) simulateMoves(opts MoveOptions, f func(*moveSimulation)) Moves {
 func (m *moveSimulation) movablePods(n *engine.Node) []*engine.Pod {
 	var pods []*engine.Pod
 	for _, p := range n.Pods {
-		if spec := compiledSpecOf(p.Spec); !p.Terminating && !p.EvictionPlanned && !spec.pinned && spec.pod.DaemonSet == "" {
+		spec := compiledSpecOf(p.Spec)
+		if !p.Terminating && !p.EvictionPlanned && !spec.pinned && spec.pod.DaemonSet == "" {
 			pods = append(pods, p)
 		}
 	}
@@ -96,8 +102,8 @@ func (m *moveSimulation) tryMove(p *engine.Pod) (why *Diagnosis) {
 	return nil
 }
 
-// selectTarget returns the best node for a pod that was removed from its node. A member of a gang with Required stays in its
-// domain.
+// selectTarget returns the best node for a pod that was removed from its node. A member of a gang with Required stays
+// in its domain.
 func (m *moveSimulation) selectTarget(p *engine.Pod) (*engine.Node, int32) {
 	g, from := m.gangs[gangKeyOf(p)], m.nodes[p.Node]
 	if g == nil || !g.Required || from == nil {
@@ -132,8 +138,8 @@ func (s *State) Drain(node string, opts MoveOptions) Moves {
 	})
 }
 
-// Consolidate empties as many nodes as it can, least loaded first, by moving their pods to other nodes that are in use. A
-// node is left alone unless all its pods fit elsewhere. After the moves are made, a second call finds none.
+// Consolidate empties as many nodes as it can, least loaded first, by moving their pods to other nodes that are in use.
+// A node is left alone unless all its pods fit elsewhere. After the moves are made, a second call finds none.
 func (s *State) Consolidate(opts MoveOptions) Moves {
 	fork, all, last := s.Fork(), Moves{}, map[PodRef]int{}
 	for {
@@ -145,7 +151,8 @@ func (s *State) Consolidate(opts MoveOptions) Moves {
 		}
 		all.Emptied = append(all.Emptied, round.Emptied...)
 		for _, m := range round.Moves {
-			if at, twice := last[m.Pod]; twice && !fork.dependsOnOtherPods(m.Pod) { // merge two moves of one pod into the later one
+			if at, twice := last[m.Pod]; twice && !fork.dependsOnOtherPods(m.Pod) {
+				// Merge two moves of one pod into the later one.
 				m.From, all.Moves[at].To = all.Moves[at].From, ""
 			}
 			last[m.Pod] = len(all.Moves)

@@ -11,8 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// TestMoves applies the moves of Consolidate, Drain and Rebalance one by one in small random clusters. No move may violate a
-// constraint or overcommit a node, drained nodes must be empty, and consolidating again must move nothing.
+// TestMoves applies the moves of Consolidate, Drain and Rebalance one by one in small random clusters. No move may
+// violate a constraint or overcommit a node, drained nodes must be empty, and consolidating again must move nothing.
 func TestMoves(t *testing.T) {
 	emptied := 0
 	for seed := range scale.Seeds(t, 600) {
@@ -37,7 +37,12 @@ func TestMoves(t *testing.T) {
 			}
 		}
 		allowed := int32(r.Intn(8))
-		must(t, s.SetBudget(Budget{Namespace: "d", Name: "b", Selector: mustParseSelector(t, "app=a"), Allowed: allowed}))
+		must(t, s.SetBudget(Budget{
+			Namespace: "d",
+			Name:      "b",
+			Selector:  mustParseSelector(t, "app=a"),
+			Allowed:   allowed,
+		}))
 		check := func(what string, moves Moves) {
 			t.Helper()
 			disrupted := map[string]bool{}
@@ -79,7 +84,12 @@ func TestMoves(t *testing.T) {
 			t.Fatalf("seed %d: again %v", seed, again)
 		}
 		allowed = int32(r.Intn(8))
-		must(t, s.SetBudget(Budget{Namespace: "d", Name: "b", Selector: mustParseSelector(t, "app=a"), Allowed: allowed}))
+		must(t, s.SetBudget(Budget{
+			Namespace: "d",
+			Name:      "b",
+			Selector:  mustParseSelector(t, "app=a"),
+			Allowed:   allowed,
+		}))
 		node := fmt.Sprint("n", r.Intn(7))
 		drain := s.Drain(node, MoveOptions{})
 		check("drain", drain)
@@ -110,11 +120,13 @@ func TestDrain(t *testing.T) {
 		must(t, s.SetPod(Pod{Namespace: "d", Name: fmt.Sprint(i), Node: "a", Requests: Resources{"cpu": cpu}}))
 	}
 	moves := s.Drain("a", MoveOptions{})
-	if len(moves.Moves) != 2 || len(moves.Stuck) != 1 || len(moves.Emptied) != 0 || moves.Stuck[PodRef{"d", "1"}].String() != "0/2 nodes: 1 cordoned, 1 too little cpu" {
+	if len(moves.Moves) != 2 || len(moves.Stuck) != 1 || len(moves.Emptied) != 0 ||
+		moves.Stuck[PodRef{"d", "1"}].String() != "0/2 nodes: 1 cordoned, 1 too little cpu" {
 		t.Errorf("%+v", moves)
 	}
 	stays := func(p PodRef) bool { return p.Name == "0" }
-	if moves := s.Drain("a", MoveOptions{Most: 1, Stays: stays}); len(moves.Moves) != 1 || moves.Moves[0].Pod.Name != "1" || moves.Stuck[PodRef{"d", "0"}].String() != "0/2 nodes: 2 it stays" {
+	if moves := s.Drain("a", MoveOptions{Most: 1, Stays: stays}); len(moves.Moves) != 1 ||
+		moves.Moves[0].Pod.Name != "1" || moves.Stuck[PodRef{"d", "0"}].String() != "0/2 nodes: 2 it stays" {
 		t.Errorf("%+v", moves)
 	}
 }
@@ -124,10 +136,18 @@ func BenchmarkConsolidate(b *testing.B) {
 	r := rand.New(rand.NewSource(1))
 	s := newTestState(b)
 	for i := range 5000 {
-		must(b, s.SetNode(Node{Name: fmt.Sprintf("n%04d", i), Allocatable: Resources{"cpu": 32_000, "memory": 1 << 37}}))
+		must(b, s.SetNode(Node{
+			Name:        fmt.Sprintf("n%04d", i),
+			Allocatable: Resources{"cpu": 32_000, "memory": 1 << 37},
+		}))
 	}
 	for i := range 100_000 {
-		must(b, s.SetPod(Pod{Namespace: "d", Name: fmt.Sprint(i), Node: fmt.Sprintf("n%04d", r.Intn(5000)), Requests: Resources{"cpu": int64(100 * (1 + r.Intn(20))), "memory": 1 << 30}}))
+		must(b, s.SetPod(Pod{
+			Namespace: "d",
+			Name:      fmt.Sprint(i),
+			Node:      fmt.Sprintf("n%04d", r.Intn(5000)),
+			Requests:  Resources{"cpu": int64(100 * (1 + r.Intn(20))), "memory": 1 << 30},
+		}))
 	}
 	for b.Loop() {
 		m := s.Consolidate(MoveOptions{})

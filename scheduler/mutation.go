@@ -13,8 +13,8 @@ type mutation interface {
 	swapInto(s *sharedState)
 }
 
-// applyMutation makes a permanent change to s. If forks exist, it also extends the version history. The undo log must be
-// empty.
+// applyMutation makes a permanent change to s. If forks exist, it also extends the version history. The undo log must
+// be empty.
 func (s *State) applyMutation(m mutation) {
 	m.swapInto(s.sharedState)
 	s.eng.TrimChangeLog()
@@ -112,10 +112,11 @@ func namespaceMutation(name string, labels clusterparts.Labels) mutation {
 
 // mapMutation sets or deletes a gang, volume, claim or storage class.
 type mapMutation[T any] struct {
-	objects        map[string]*T
-	key            string
-	value          *T                                  // nil deletes the key
-	affectedClaims func(*sharedState, string) []string // given the key, returns the claims whose pods need a new spec; may be nil
+	objects map[string]*T
+	key     string
+	value   *T // nil deletes the key
+	// Given the key, returns the claims whose pods need a new spec; may be nil.
+	affectedClaims func(*sharedState, string) []string
 }
 
 func (m *mapMutation[T]) swapInto(s *sharedState) {

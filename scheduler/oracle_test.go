@@ -10,7 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// oracle is a naive scheduler over plain maps that computes everything from scratch. It shares only types with the package.
+// oracle is a naive scheduler over plain maps that computes everything from scratch. It shares only types with the
+// package.
 type oracle struct {
 	nodes  map[string]Node
 	pods   map[string]Pod
@@ -170,8 +171,8 @@ func (w *oracle) termSelects(owner Pod, t PodTerm, p Pod) bool {
 	return there && t.Selector.Matches(p.Labels)
 }
 
-// countInDomain counts the pods that f selects in the node's topology domain. It returns 0 and false if the node lacks the
-// label.
+// countInDomain counts the pods that f selects in the node's topology domain. It returns 0 and false if the node lacks
+// the label.
 func (w *oracle) countInDomain(node, key string, plus []Placement, f func(Pod) bool) (n int, has bool) {
 	v, has := w.nodes[node].Labels[key]
 	for name, other := range w.nodes {
@@ -265,7 +266,8 @@ func (w *oracle) interPodRefusal(p Pod, node string, plus []Placement) string {
 		}
 	}
 	for _, t := range p.PodAntiAffinity {
-		if n, _ := w.countInDomain(node, t.TopologyKey, plus, func(q Pod) bool { return w.termSelects(p, t, q) }); n > 0 {
+		n, _ := w.countInDomain(node, t.TopologyKey, plus, func(q Pod) bool { return w.termSelects(p, t, q) })
+		if n > 0 {
 			return "a pod to keep away from"
 		}
 	}
@@ -297,7 +299,9 @@ func (w *oracle) nodePenalty(p Pod, node string, plus []Placement) (cost int64) 
 		}
 	}
 	for _, t := range p.PreferPods {
-		there, _ := w.countInDomain(node, t.Term.TopologyKey, plus, func(q Pod) bool { return w.termSelects(p, t.Term, q) })
+		there, _ := w.countInDomain(node, t.Term.TopologyKey, plus, func(q Pod) bool {
+			return w.termSelects(p, t.Term, q)
+		})
 		if t.Weight > 0 && there == 0 {
 			cost += int64(t.Weight)
 		}

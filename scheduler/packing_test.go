@@ -40,8 +40,8 @@ func (c *gpuCluster) mustPlace(count int, requests Resources) {
 	}
 }
 
-// Small pods that need much CPU or memory strand fewer GPUs on the large nodes, but must leave those to the jobs that fit
-// nowhere else.
+// Small pods that need much CPU or memory strand fewer GPUs on the large nodes, but must leave those to the jobs that
+// fit nowhere else.
 func TestPackingKeepsLargeNodes(t *testing.T) {
 	for resource, unit := range map[string]int64{"cpu": 1000, "memory": 1 << 30} {
 		amounts := func(units, gpus int64) Resources { return Resources{resource: units * unit, "gpu": gpus} }
@@ -50,7 +50,12 @@ func TestPackingKeepsLargeNodes(t *testing.T) {
 			"daemons run on them": func(c *gpuCluster) {
 				c.setNodes("large", 3, amounts(140, 8))
 				for i := range 3 {
-					must(c.t, c.SetPod(Pod{Namespace: "d", Name: fmt.Sprint("daemon", i), Node: fmt.Sprint("large", i), Requests: amounts(12, 0)}))
+					must(c.t, c.SetPod(Pod{
+						Namespace: "d",
+						Name:      fmt.Sprint("daemon", i),
+						Node:      fmt.Sprint("large", i),
+						Requests:  amounts(12, 0),
+					}))
 				}
 			},
 			"they replace other nodes": func(c *gpuCluster) {
@@ -106,7 +111,12 @@ func TestPackingExpectsWholeNodeJobsAmongShares(t *testing.T) {
 	c.setNodes("typical", 3, Resources{"cpu": 128_000, "gpu": 8})
 	c.setNodes("lean", 2, Resources{"cpu": 64_000, "gpu": 8})
 	for i := range 500 {
-		p := Pod{Namespace: "d", Name: fmt.Sprint("share", i), Requests: Resources{"cpu": 4000}, Share: Share{Resource: "gpu", Milli: 500}}
+		p := Pod{
+			Namespace: "d",
+			Name:      fmt.Sprint("share", i),
+			Requests:  Resources{"cpu": 4000},
+			Share:     Share{Resource: "gpu", Milli: 500},
+		}
 		must(t, c.SetPod(p))
 		must(t, c.DeletePod(p.Key()))
 	}

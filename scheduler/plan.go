@@ -25,8 +25,8 @@ type PlanOptions struct {
 	Now time.Time
 }
 
-// Plan is a proposal for pending pods; it has no effect until [State.Commit]. Only the State that made it, or one related to
-// it by Fork, can commit it. A Plan constructed by the caller cannot be committed.
+// Plan is a proposal for pending pods; it has no effect until [State.Commit]. Only the State that made it, or one
+// related to it by Fork, can commit it. A Plan constructed by the caller cannot be committed.
 type Plan struct {
 	Version  uint64               // the State's version when the plan was made
 	Bind     []Placement          // in the order in which they were chosen
@@ -40,9 +40,9 @@ type Plan struct {
 	now   int64
 }
 
-// Plan chooses nodes for the given pods, or for all pending pods if pods is nil. Higher priorities go first; equal ones keep
-// the given order (for nil, by namespace and name). Pods that are not pending are skipped. The State does not change until
-// [State.Commit].
+// Plan chooses nodes for the given pods, or for all pending pods if pods is nil. Higher priorities go first; equal ones
+// keep the given order (for nil, by namespace and name). Pods that are not pending are skipped. The State does not
+// change until [State.Commit].
 func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 	s.lockForSimulation()
 	defer s.mu.Unlock() // not endSimulation: the plan stays applied, for Commit
@@ -89,8 +89,8 @@ func (s *sharedState) planBinding(plan *Plan, p *engine.Pod, n *engine.Node, dev
 	plan.Volumes = append(plan.Volumes, s.assumePod(p, p.Template, n, device)...)
 }
 
-// selectNode returns the best node for a pod, or nil. Resources reserved for nominated pods of lower priority are used only
-// as a last resort.
+// selectNode returns the best node for a pod, or nil. Resources reserved for nominated pods of lower priority are used
+// only as a last resort.
 func (s *sharedState) selectNode(p *engine.Pod) (*engine.Node, int32) {
 	savepoint := s.savepoint()
 	s.clearNominations(p, false)

@@ -43,8 +43,8 @@ func (w *oracle) checkPlan(fail func(string, ...any), s *State, order []PodRef) 
 	return got
 }
 
-// TestAgainstOracle changes nodes and pods at random and compares each plan's nodes and reasons with the oracle's. Plans are
-// committed late, after other changes, and must never overcommit a node.
+// TestAgainstOracle changes nodes and pods at random and compares each plan's nodes and reasons with the oracle's.
+// Plans are committed late, after other changes, and must never overcommit a node.
 func TestAgainstOracle(t *testing.T) {
 	for seed := range scale.Seeds(t, scale.ForRace(1250, 125)) { // 100,000 steps
 		r := rand.New(rand.NewSource(int64(seed)))
@@ -81,7 +81,10 @@ func TestAgainstOracle(t *testing.T) {
 				delete(w.pods, key)
 				err = s.DeletePod(key)
 				if r.Intn(4) == 0 {
-					ns := clusterparts.Namespace{Name: pickRandom(r, "d", "e"), Labels: clusterparts.Labels{"team": pickRandom(r, "x", "y")}}
+					ns := clusterparts.Namespace{
+						Name:   pickRandom(r, "d", "e"),
+						Labels: clusterparts.Labels{"team": pickRandom(r, "x", "y")},
+					}
 					w.spaces[ns.Name] = ns.Labels
 					must(t, s.SetNamespace(ns))
 				}
@@ -122,7 +125,8 @@ func TestAgainstOracle(t *testing.T) {
 						b.Device = w.deviceFor(p, b.Node, nil)
 					case p.Share.Milli > 0:
 						left, open := w.freeShares(b.Node, nil)[b.Device]
-						if w.freeAmount(b.Node, "gpu", nil) < p.Requests["gpu"] || open && left < p.Share.Milli || !open && w.freeAmount(b.Node, "gpu", nil) <= p.Requests["gpu"] {
+						if w.freeAmount(b.Node, "gpu", nil) < p.Requests["gpu"] || open && left < p.Share.Milli ||
+							!open && w.freeAmount(b.Node, "gpu", nil) <= p.Requests["gpu"] {
 							want = ErrNoRoom
 						}
 					}
@@ -204,7 +208,8 @@ func (w *oracle) checkQueries(fail func(string, ...any), s *State) {
 	if got := s.Lost(); !slices.Equal(got, lost) {
 		fail("lost %v, want %v", got, lost)
 	}
-	if st := s.Stats(); st.Pending != pending || st.Lost != len(lost) || st.Nodes != len(w.nodes) || st.Pods != len(w.pods) {
+	st := s.Stats()
+	if st.Pending != pending || st.Lost != len(lost) || st.Nodes != len(w.nodes) || st.Pods != len(w.pods) {
 		fail("%+v, want %d pending, %d lost, %d nodes, %d pods", st, pending, len(lost), len(w.nodes), len(w.pods))
 	}
 }

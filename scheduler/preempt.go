@@ -6,8 +6,8 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
-// Preemption says whether an unschedulable pod may evict pods of lower priority. The node and the victims are chosen as in
-// kube-scheduler (KEP-268): as few and as unimportant victims as possible.
+// Preemption says whether an unschedulable pod may evict pods of lower priority. The node and the victims are chosen as
+// in kube-scheduler (KEP-268): as few and as unimportant victims as possible.
 type Preemption string
 
 // The preemption modes. The zero value disables preemption.
@@ -23,8 +23,8 @@ type Eviction struct {
 	For  PodRef // the preemptor; zero if the pod is evicted only because its gang cannot be completed
 }
 
-// planPreemption adds victims and a nomination for an unschedulable pod to the plan. It records in why when the Queue should
-// retry the pod.
+// planPreemption adds victims and a nomination for an unschedulable pod to the plan. It records in why when the Queue
+// should retry the pod.
 func (s *sharedState) planPreemption(plan *Plan, p *engine.Pod, mode Preemption, why *Diagnosis) {
 	var excluded *engine.Node
 	timeout := int64(s.cfg.NominateFor)

@@ -38,7 +38,8 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 			return q.Started.Unix()
 		}
 		slices.SortFunc(lower, func(a, b Pod) int {
-			return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(late(a), late(b)), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Namespace, b.Namespace))
+			return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(late(a), late(b)),
+				cmp.Compare(a.Name, b.Name), cmp.Compare(a.Namespace, b.Namespace))
 		})
 		left := map[string]int32{}
 		for _, b := range budgets {
@@ -47,7 +48,8 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 		breaks := map[string]bool{}
 		for _, q := range lower {
 			for _, b := range budgets {
-				if b.Namespace == q.Namespace && len(q.Labels) > 0 && !b.Selector.Empty() && b.Selector.Matches(q.Labels) && !slices.Contains(b.Disrupted, q.Name) {
+				if b.Namespace == q.Namespace && len(q.Labels) > 0 && !b.Selector.Empty() &&
+					b.Selector.Matches(q.Labels) && !slices.Contains(b.Disrupted, q.Name) {
 					left[b.Key()]--
 					if left[b.Key()] < 0 {
 						breaks[q.Key()] = true
@@ -89,7 +91,8 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 		if within && c.breaks > 0 {
 			continue
 		}
-		better := cmp.Or(cmp.Compare(c.breaks, least.breaks), cmp.Compare(c.highest, least.highest), cmp.Compare(c.sum, least.sum),
+		better := cmp.Or(cmp.Compare(c.breaks, least.breaks), cmp.Compare(c.highest, least.highest),
+			cmp.Compare(c.sum, least.sum),
 			cmp.Compare(c.count, least.count), cmp.Compare(least.start, c.start))
 		if node == "" || better < 0 {
 			node, victims, least = name, out, c
@@ -113,7 +116,12 @@ func TestPreemptAgainstOracle(t *testing.T) {
 				w.nodes[n.Name] = n
 				must(t, s.SetNode(n))
 			case 2:
-				b := Budget{Namespace: pickRandom(r, "d", "e"), Name: pickRandom(r, "x", "y"), Selector: randomSelector(r), Allowed: r.Int31n(3)}
+				b := Budget{
+					Namespace: pickRandom(r, "d", "e"),
+					Name:      pickRandom(r, "x", "y"),
+					Selector:  randomSelector(r),
+					Allowed:   r.Int31n(3),
+				}
 				if r.Intn(3) == 0 {
 					b.Disrupted = []string{fmt.Sprint("p", r.Intn(20))}
 				}
@@ -163,7 +171,8 @@ func TestPreemptAgainstOracle(t *testing.T) {
 				}
 				victims = slices.DeleteFunc(victims, func(v PodRef) bool { return w.pods[v.String()].Terminating })
 				if got != node || !slices.Equal(out, victims) {
-					t.Fatalf("seed %d step %d: %s for %s: %v on %q, want %v on %q", seed, step, how, key, out, got, victims, node)
+					t.Fatalf("seed %d step %d: %s for %s: %v on %q, want %v on %q",
+						seed, step, how, key, out, got, victims, node)
 				}
 				preempted += len(out)
 			}
@@ -175,8 +184,8 @@ func TestPreemptAgainstOracle(t *testing.T) {
 	}
 }
 
-// A nomination reserves resources, except against higher priorities. The preemptor is woken when its victims are gone, and
-// tries another node if they do not terminate in time.
+// A nomination reserves resources, except against higher priorities. The preemptor is woken when its victims are gone,
+// and tries another node if they do not terminate in time.
 func TestNominated(t *testing.T) {
 	s, q := newTestState(t), newTestQueue(t)
 	pod := func(name string, cpu int64, priority int32, node string) Pod {
@@ -252,7 +261,8 @@ func TestBudgetManifest(t *testing.T) {
 	var b Budget
 	must(t, json.Unmarshal([]byte(`{"apiVersion":"policy/v1","kind":"PodDisruptionBudget","metadata":{"name":"x"},
 		"spec":{"minAvailable":"50%","selector":{"matchLabels":{"a":"b"}}},"status":{"disruptionsAllowed":2,"disruptedPods":{"p":"2026-01-01T00:00:00Z"},"currentHealthy":3,"desiredHealthy":1,"expectedPods":3}}`), &b))
-	if b.Key() != "default/x" || b.Allowed != 2 || !slices.Equal(b.Disrupted, []string{"p"}) || b.Selector.String() != "a=b" {
+	if b.Key() != "default/x" || b.Allowed != 2 || !slices.Equal(b.Disrupted, []string{"p"}) ||
+		b.Selector.String() != "a=b" {
 		t.Errorf("%+v", b)
 	}
 	if err := newTestState(t).SetBudget(Budget{Namespace: "d", Name: "x", Allowed: -1}); err == nil {
@@ -266,7 +276,13 @@ func TestPreemptorsShareBudget(t *testing.T) {
 	for i := range 3 {
 		node := fmt.Sprint("n", i)
 		must(t, s.SetNode(Node{Name: node, Allocatable: Resources{"cpu": 1}}))
-		must(t, s.SetPod(Pod{Namespace: "d", Name: "old-" + node, Node: node, Labels: clusterparts.Labels{"app": "a"}, Requests: Resources{"cpu": 1}}))
+		must(t, s.SetPod(Pod{
+			Namespace: "d",
+			Name:      "old-" + node,
+			Node:      node,
+			Labels:    clusterparts.Labels{"app": "a"},
+			Requests:  Resources{"cpu": 1},
+		}))
 		must(t, s.SetPod(Pod{Namespace: "d", Name: fmt.Sprint("new-", i), Priority: 1, Requests: Resources{"cpu": 1}}))
 	}
 	must(t, s.SetBudget(Budget{Namespace: "d", Name: "b", Selector: mustParseSelector(t, "app=a"), Allowed: 1}))
@@ -279,10 +295,23 @@ func TestPreemptorsShareBudget(t *testing.T) {
 	if again := s.Plan(nil, PlanOptions{Preempt: PreemptWithinBudget}); len(again.Evict) != 0 {
 		t.Errorf("nobody may go now: %+v", again.Evict)
 	}
-	must(t, s.SetBudget(Budget{Namespace: "d", Name: "b", Selector: mustParseSelector(t, "app=a"), Allowed: 1, Disrupted: []string{"old-n0"}}))
+	must(t, s.SetBudget(Budget{
+		Namespace: "d",
+		Name:      "b",
+		Selector:  mustParseSelector(t, "app=a"),
+		Allowed:   1,
+		Disrupted: []string{"old-n0"},
+	}))
 	must(t, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 2}))
 	for _, node := range []string{"n1", "n2"} {
-		must(t, s.SetPod(Pod{Namespace: "d", Name: "old-" + node, Node: node, Gang: "g", Labels: clusterparts.Labels{"app": "a"}, Requests: Resources{"cpu": 1}}))
+		must(t, s.SetPod(Pod{
+			Namespace: "d",
+			Name:      "old-" + node,
+			Node:      node,
+			Gang:      "g",
+			Labels:    clusterparts.Labels{"app": "a"},
+			Requests:  Resources{"cpu": 1},
+		}))
 	}
 	if plan := s.Plan(nil, PlanOptions{Preempt: PreemptWithinBudget}); len(plan.Evict) != 0 {
 		t.Errorf("a gang of two, where one may go: %+v", plan.Evict)
@@ -312,14 +341,29 @@ func TestEvictionsSurviveRollback(t *testing.T) {
 func TestVictimsKeepResourcesUntilDeleted(t *testing.T) {
 	s := newTestState(t)
 	must(t, s.SetNode(Node{Name: "a", Allocatable: Resources{"cpu": 3}}))
-	must(t, s.SetPod(Pod{Namespace: "d", Name: "low", Node: "a", Priority: -1, Requests: Resources{"cpu": 3}, HostPorts: []HostPort{{Port: 80}}}))
+	must(t, s.SetPod(Pod{
+		Namespace: "d",
+		Name:      "low",
+		Node:      "a",
+		Priority:  -1,
+		Requests:  Resources{"cpu": 3},
+		HostPorts: []HostPort{{Port: 80}},
+	}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "vip", Priority: 5, Requests: Resources{"cpu": 1}}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "mid", Requests: Resources{"cpu": 2}}))
 	plan := s.Plan(nil, PlanOptions{Preempt: PreemptLower})
 	if len(plan.Bind) != 0 || len(plan.Evict) != 1 {
 		t.Errorf("%+v", plan)
 	}
-	must(t, s.SetPod(Pod{Namespace: "d", Name: "low", Node: "a", Priority: -1, Terminating: true, Requests: Resources{"cpu": 3}, HostPorts: []HostPort{{Port: 80}}}))
+	must(t, s.SetPod(Pod{
+		Namespace:   "d",
+		Name:        "low",
+		Node:        "a",
+		Priority:    -1,
+		Terminating: true,
+		Requests:    Resources{"cpu": 3},
+		HostPorts:   []HostPort{{Port: 80}},
+	}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "mid", Nominated: "a", Requests: Resources{"cpu": 2}}))
 	if plan := s.Plan(nil, PlanOptions{Preempt: PreemptLower}); len(plan.Bind)+len(plan.Evict) != 0 {
 		t.Errorf("%+v", plan)
@@ -331,7 +375,12 @@ func TestPreemptSharesForWholeDevice(t *testing.T) {
 	s := newTestState(t)
 	must(t, s.SetNode(Node{Name: "n", Allocatable: Resources{"gpu": 2}}))
 	for name, device := range map[string]int32{"a": 1, "b": 2, "c": 1, "d": 2} {
-		must(t, s.SetPod(Pod{Namespace: "d", Name: name, Node: "n", Share: Share{Resource: "gpu", Milli: 300, Device: device}}))
+		must(t, s.SetPod(Pod{
+			Namespace: "d",
+			Name:      name,
+			Node:      "n",
+			Share:     Share{Resource: "gpu", Milli: 300, Device: device},
+		}))
 	}
 	p := Pod{Namespace: "d", Name: "whole", Priority: 1, Requests: Resources{"gpu": 1}}
 	must(t, s.SetPod(p))

@@ -16,10 +16,10 @@ type Shape struct {
 	Price float64 // per node; must be positive
 	Most  int     // maximum number of nodes to add; 0: unlimited
 
-	// DaemonSets are pod templates as for [State.DaemonSetPods]. Those that select a new node take their requests and ports
-	// first. The DaemonSets that have pods in the State (Pod.DaemonSet) count without being listed; a template of the same
-	// namespace and name takes precedence. List those that select nodes by affinity: Kubernetes replaces it in their pods,
-	// so they would count on every shape.
+	// DaemonSets are pod templates as for [State.DaemonSetPods]. Those that select a new node take their requests and
+	// ports first. The DaemonSets that have pods in the State (Pod.DaemonSet) count without being listed; a template of
+	// the same namespace and name takes precedence. List those that select nodes by affinity: Kubernetes replaces it in
+	// their pods, so they would count on every shape.
 	DaemonSets []Pod
 }
 
@@ -50,10 +50,11 @@ func (s *State) Provision(shapes []Shape, pods []PodRef) ([]Addition, error) {
 	return plan.Additions, err
 }
 
-// PlanProvision proposes nodes to add for the given pending pods (nil: all) that fit on no existing node. It repeatedly picks
-// the shape that fits the most requests for its price, beside the DaemonSet pods. Required spreads also count the domains that
-// only a shape has. No node is added for a gang that could not start. Each simulated node gets a unique name, which is also
-// its clusterparts.LabelHostname. The error joins a [*clusterparts.FieldError] for each invalid shape.
+// PlanProvision proposes nodes to add for the given pending pods (nil: all) that fit on no existing node. It repeatedly
+// picks the shape that fits the most requests for its price, beside the DaemonSet pods. Required spreads also count the
+// domains that only a shape has. No node is added for a gang that could not start. Each simulated node gets a unique
+// name, which is also its clusterparts.LabelHostname. The error joins a [*clusterparts.FieldError] for each invalid
+// shape.
 func (s *State) PlanProvision(shapes []Shape, pods []PodRef) (ProvisionPlan, error) {
 	if err := validateShapes(shapes); err != nil {
 		return ProvisionPlan{}, err
@@ -66,7 +67,8 @@ func (s *State) PlanProvision(shapes []Shape, pods []PodRef) (ProvisionPlan, err
 		return plan, err
 	}
 	ahead, err := snapshot.simulateScaleUp(shapes, todo, true)
-	if cmp.Or(cmp.Compare(len(ahead.Unplaced), len(plan.Unplaced)), cmp.Compare(ahead.totalPrice(), plan.totalPrice())) < 0 {
+	if cmp.Or(cmp.Compare(len(ahead.Unplaced), len(plan.Unplaced)),
+		cmp.Compare(ahead.totalPrice(), plan.totalPrice())) < 0 {
 		plan = ahead
 	}
 	return plan, err
@@ -87,7 +89,8 @@ func validateShapes(shapes []Shape) error {
 	return errors.Join(errs...)
 }
 
-// pendingRefs returns those of the pods that are pending, never nil, and whether one has a spread that spans node groups.
+// pendingRefs returns those of the pods that are pending, never nil, and whether one has a spread that spans node
+// groups.
 func (s *State) pendingRefs(pods []PodRef) (pending []PodRef, spread bool) {
 	s.lockForRead()
 	defer s.mu.Unlock()
@@ -112,24 +115,29 @@ func (s *State) simulateScaleUp(shapes []Shape, pods []PodRef, lookAhead bool) (
 		if !short {
 			unplaced, _ := u.fork.pendingRefs(pods)
 			sorting.Func(unplaced, comparePodRefs)
-			return ProvisionPlan{slices.DeleteFunc(u.additions, func(a Addition) bool { return a.Count == 0 }), unplaced}, nil
+			return ProvisionPlan{slices.DeleteFunc(u.additions, func(a Addition) bool {
+				return a.Count == 0
+			}), unplaced}, nil
 		}
 		todo = rest
 	}
 }
 
-// withoutIncompleteGangs removes from pods the gangs that got new nodes but stay below their minimum. short reports whether
-// there were any.
+// withoutIncompleteGangs removes from pods the gangs that got new nodes but stay below their minimum. short reports
+// whether there were any.
 func (s *State) withoutIncompleteGangs(pods []PodRef, additions []Addition) (rest []PodRef, short bool) {
 	s.lockForRead()
 	defer s.mu.Unlock()
 	incomplete := map[string]bool{}
 	for _, a := range additions {
 		for _, ref := range a.Pods {
-			if key := gangKeyOf(s.lookupPod(ref)); key != "" && (s.gangs[key] == nil || len(s.runningMembers(key)) < s.gangs[key].Min) {
+			key := gangKeyOf(s.lookupPod(ref))
+			if key != "" && (s.gangs[key] == nil || len(s.runningMembers(key)) < s.gangs[key].Min) {
 				incomplete[key] = true
 			}
 		}
 	}
-	return slices.DeleteFunc(slices.Clone(pods), func(r PodRef) bool { return incomplete[gangKeyOf(s.lookupPod(r))] }), len(incomplete) > 0
+	return slices.DeleteFunc(slices.Clone(pods), func(r PodRef) bool {
+		return incomplete[gangKeyOf(s.lookupPod(r))]
+	}), len(incomplete) > 0
 }

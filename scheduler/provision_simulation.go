@@ -76,7 +76,8 @@ func (u *scaleUp) placeOnExistingNodes(pods []PodRef) error {
 	return u.placeUnblockedPods()
 }
 
-// placeUnblockedPods tries the remaining pods on all nodes again: a pod in one zone makes room in the others under a spread.
+// placeUnblockedPods tries the remaining pods on all nodes again: a pod in one zone makes room in the others under a
+// spread.
 func (u *scaleUp) placeUnblockedPods() error {
 	for {
 		plan := u.fork.Plan(u.podsThatDependOnOthers(), PlanOptions{})
@@ -136,12 +137,14 @@ func (u *scaleUp) bestCandidate() (best nodeCandidate, err error) {
 		if shape.Most > 0 && u.additions[i].Count >= shape.Most {
 			continue
 		}
-		c, trial := nodeCandidate{shape: i, node: u.fork.newNodeOfShape(shape.Node, u.additions[i].Count)}, u.fork.Fork()
+		c := nodeCandidate{shape: i, node: u.fork.newNodeOfShape(shape.Node, u.additions[i].Count)}
+		trial := u.fork.Fork()
 		if err := trial.addNodeWithDaemons(c.node, shape.DaemonSets); err != nil {
 			return best, err
 		}
 		u.fillCandidate(trial, &c)
-		if len(c.binds) > 0 && (best.binds == nil || cmp.Or(cmp.Compare(best.worth, c.worth), cmp.Compare(c.penalty, best.penalty)) < 0) {
+		if len(c.binds) > 0 && (best.binds == nil ||
+			cmp.Or(cmp.Compare(best.worth, c.worth), cmp.Compare(c.penalty, best.penalty)) < 0) {
 			best = c
 		}
 	}
@@ -160,7 +163,8 @@ func (u *scaleUp) fillCandidate(trial *State, c *nodeCandidate) {
 		}
 		device, ok := trial.eng.FitsWithoutClass(p.Template, node)
 		if !ok || trial.eng.ExceededQuota(p.Template) != "" {
-			refused[p.Template] = !trial.eng.DependsOnOtherPods(p.Template) // with inter-pod constraints, a later replica may still fit
+			// With inter-pod constraints, a later replica may still fit.
+			refused[p.Template] = !trial.eng.DependsOnOtherPods(p.Template)
 			continue
 		}
 		if len(c.binds) == 0 && (p.Spec.HasPreferences || p.Spec.HasSoftSpread) {

@@ -61,7 +61,9 @@ func (s *State) missingDomains(shape *Node, pods []PodRef) (missing []spreadDoma
 		for _, t := range spec.pod.Spread {
 			d := spreadDomain{spec, t, shape.Labels[t.TopologyKey]}
 			if t.spansNodeGroups() && d.containsNode(shape) && s.passesStaticFilters(spec, shape) &&
-				!slices.ContainsFunc(s.eng.Nodes(), func(n *engine.Node) bool { return d.containsNode(s.nodes[n.Name]) }) {
+				!slices.ContainsFunc(s.eng.Nodes(), func(n *engine.Node) bool {
+					return d.containsNode(s.nodes[n.Name])
+				}) {
 				missing = append(missing, d)
 			}
 		}
@@ -69,7 +71,8 @@ func (s *State) missingDomains(shape *Node, pods []PodRef) (missing []spreadDoma
 	return missing
 }
 
-// withdrawOffers deletes the offers whose domains are all settled. An empty node would hold back spreads over host names.
+// withdrawOffers deletes the offers whose domains are all settled. An empty node would hold back spreads over host
+// names.
 func (u *scaleUp) withdrawOffers(settled func(spreadDomain) bool) {
 	var open []domainOffer
 	for _, o := range u.offers {
@@ -83,8 +86,8 @@ func (u *scaleUp) withdrawOffers(settled func(spreadDomain) bool) {
 	u.offers = open
 }
 
-// sizeHeldBackBySpread estimates what else a node will take once the other domains have caught up: at most its domain's part
-// of each spec's pods. A spread admits a pod or two at a time, by which the smallest shape would always look best.
+// sizeHeldBackBySpread estimates what else a node will take once the other domains have caught up: at most its domain's
+// part of each spec's pods. A spread admits a pod or two at a time, by which the smallest shape would always look best.
 func (u *scaleUp) sizeHeldBackBySpread(trial *State, node *engine.Node, binds []Placement) (size int64) {
 	pending, taken := map[*engine.Spec]int{}, map[*engine.Spec]int{}
 	for _, ref := range u.left {
@@ -96,7 +99,8 @@ func (u *scaleUp) sizeHeldBackBySpread(trial *State, node *engine.Node, binds []
 	for _, b := range binds {
 		p := trial.lookupPod(b.Pod)
 		domains := u.countOfferedDomains(compiledSpecOf(p.Spec))
-		for ; domains > 0 && taken[p.Spec]*domains < pending[p.Spec] && trial.fitsButForSpread(p, node); taken[p.Spec]++ {
+		for ; domains > 0 && taken[p.Spec]*domains < pending[p.Spec] &&
+			trial.fitsButForSpread(p, node); taken[p.Spec]++ {
 			trial.assumePod(nil, p.Template, node, node.DeviceFor(p.Spec))
 			size += u.sizes[b.Pod]
 		}

@@ -25,7 +25,8 @@ func TestProvision(t *testing.T) {
 	}
 	got, err := s.Provision(shapes, nil)
 	must(t, err)
-	if len(got) != 2 || got[0].Count != 2 || got[1].Count != 2 || got[0].Price+got[1].Price != 6 || len(got[1].Pods) != 6 {
+	if len(got) != 2 || got[0].Count != 2 || got[1].Count != 2 || got[0].Price+got[1].Price != 6 ||
+		len(got[1].Pods) != 6 {
 		t.Errorf("%+v", got)
 	}
 	if st := s.Stats(); st.Nodes != 1 || st.Pending != 10 {
@@ -42,12 +43,20 @@ func TestProvisionNames(t *testing.T) {
 	must(t, s.SetNode(Node{Name: "big-0", Allocatable: Resources{"cpu": 1}}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "full", Node: "big-0", Requests: Resources{"cpu": 1}}))
 	for i := range 3 {
-		must(t, s.SetPod(Pod{Namespace: "d", Name: fmt.Sprint("p", i), Labels: clusterparts.Labels{"app": "x"}, Requests: Resources{"cpu": 1},
-			PodAntiAffinity: []PodTerm{{Selector: mustParseSelector(t, "app=x"), TopologyKey: clusterparts.LabelHostname}}}))
+		must(t, s.SetPod(Pod{
+			Namespace: "d",
+			Name:      fmt.Sprint("p", i),
+			Labels:    clusterparts.Labels{"app": "x"},
+			Requests:  Resources{"cpu": 1},
+			PodAntiAffinity: []PodTerm{
+				{Selector: mustParseSelector(t, "app=x"), TopologyKey: clusterparts.LabelHostname},
+			},
+		}))
 	}
 	must(t, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 9}))
 	addGangWorkers(t, s, "g", 9, 0)
-	add, err := s.Provision([]Shape{{Node: Node{Name: "big", Allocatable: Resources{"cpu": 4}}, Price: 1, Most: 3}}, nil)
+	add, err := s.Provision([]Shape{{Node: Node{Name: "big", Allocatable: Resources{"cpu": 4}}, Price: 1, Most: 3}},
+		nil)
 	must(t, err)
 	if len(add) != 1 || add[0].Count != 3 || len(add[0].Pods) != 3 {
 		t.Errorf("%+v", add)
@@ -56,7 +65,14 @@ func TestProvisionNames(t *testing.T) {
 
 func zoneShapes(name string, cpu int64, price float64, zones ...string) (shapes []Shape) {
 	for _, z := range zones {
-		shapes = append(shapes, Shape{Node: Node{Name: name + "-" + z, Labels: clusterparts.Labels{"zone": z}, Allocatable: Resources{"cpu": cpu}}, Price: price})
+		shapes = append(shapes, Shape{
+			Node: Node{
+				Name:        name + "-" + z,
+				Labels:      clusterparts.Labels{"zone": z},
+				Allocatable: Resources{"cpu": cpu},
+			},
+			Price: price,
+		})
 	}
 	return shapes
 }
@@ -94,11 +110,18 @@ func TestProvisionUnderSpread(t *testing.T) {
 			must(t, s.SetNode(old.Node))
 		}
 		for i := range 12 {
-			must(t, s.SetPod(Pod{Namespace: "d", Name: fmt.Sprint(i), Labels: clusterparts.Labels{"app": "web"}, Requests: Resources{"cpu": 1}, Spread: c.spread}))
+			must(t, s.SetPod(Pod{
+				Namespace: "d",
+				Name:      fmt.Sprint(i),
+				Labels:    clusterparts.Labels{"app": "web"},
+				Requests:  Resources{"cpu": 1},
+				Spread:    c.spread,
+			}))
 		}
 		must(t, s.SetPod(Pod{Namespace: "d", Name: "giant", Requests: Resources{"cpu": 99}}))
 		plan, err := s.PlanProvision(c.shapes, nil)
-		if got := formatAdditions(plan.Additions); err != nil || got != c.want || !slices.Equal(plan.Unplaced, []PodRef{{"d", "giant"}}) {
+		got := formatAdditions(plan.Additions)
+		if err != nil || got != c.want || !slices.Equal(plan.Unplaced, []PodRef{{"d", "giant"}}) {
 			t.Errorf("%s: %s, unplaced %v, %v; want %s", name, got, plan.Unplaced, err, c.want)
 		}
 	}
@@ -107,7 +130,9 @@ func TestProvisionUnderSpread(t *testing.T) {
 func TestProvisionLeavesRoomForDaemonSets(t *testing.T) {
 	agent := Pod{Namespace: "system", Name: "agent", Requests: Resources{"cpu": 1200}}
 	elsewhere, lean := agent, agent
-	elsewhere.NodeAffinity = []NodeTerm{{Labels: []clusterparts.Requirement{{Key: "zone", Operator: clusterparts.OpDoesNotExist}}}}
+	elsewhere.NodeAffinity = []NodeTerm{
+		{Labels: []clusterparts.Requirement{{Key: "zone", Operator: clusterparts.OpDoesNotExist}}},
+	}
 	lean.Requests = Resources{"cpu": 1000}
 	for name, c := range map[string]struct {
 		running, listed []Pod

@@ -9,9 +9,9 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler/internal/kube"
 )
 
-// ParseQuantity parses a Kubernetes quantity: a decimal number with an optional suffix, which is one of n, u, m, k, M, G, T,
-// P, E, one of Ki, Mi, Gi, Ti, Pi, Ei, or an exponent (e3, E3). CPU is returned in millicores and other resources in whole
-// units, rounded up.
+// ParseQuantity parses a Kubernetes quantity: a decimal number with an optional suffix, which is one of n, u, m, k, M,
+// G, T, P, E, one of Ki, Mi, Gi, Ti, Pi, Ei, or an exponent (e3, E3). CPU is returned in millicores and other resources
+// in whole units, rounded up.
 func ParseQuantity(resource, s string) (int64, error) { return kube.ParseQuantity(resource, s) }
 
 // FormatQuantity writes a quantity so that ParseQuantity reads it back.

@@ -12,20 +12,21 @@ import (
 
 // QueueConfig configures the backoff after failed scheduling attempts.
 type QueueConfig struct {
-	// Backoff is the wait after a pod's first failed attempt, even if a change could help it. It doubles with each failure,
-	// and ends early only so that no pod of lower priority takes the room that a change has made. Default 100 ms; 1 ms to 1 h.
+	// Backoff is the wait after a pod's first failed attempt, even if a change could help it. It doubles with each
+	// failure, and ends early only so that no pod of lower priority takes the room that a change has made. Default 100
+	// ms; 1 ms to 1 h.
 	Backoff time.Duration
 
 	// MaxBackoff is the upper limit of the backoff. Default 10 s; Backoff to 24 h.
 	MaxBackoff time.Duration
 }
 
-// Queue orders pending pods by priority, then by arrival. It has no clock: the caller passes the time. It is not safe for
-// concurrent use.
+// Queue orders pending pods by priority, then by arrival. It has no clock: the caller passes the time. It is not safe
+// for concurrent use.
 //
 // An unschedulable pod waits for a [Change] that can help it, and for its backoff; there is no periodic retry.
-// Among equivalent pods, a change wakes only as many as fit on the changed nodes, in queue order. If a woken pod is deleted
-// before its attempt, the next waiting pod is woken instead.
+// Among equivalent pods, a change wakes only as many as fit on the changed nodes, in queue order. If a woken pod is
+// deleted before its attempt, the next waiting pod is woken instead.
 type Queue struct {
 	cfg            QueueConfig
 	seq            uint64 // counts arrivals
@@ -54,7 +55,12 @@ type groupKey struct {
 }
 
 func (d *Diagnosis) groupKey() groupKey {
-	id := groupKey{class: d.class, quotaNamespace: d.quotaNamespace, dependsOnPods: d.dependsOnPods, preemption: d.preemption}
+	id := groupKey{
+		class:          d.class,
+		quotaNamespace: d.quotaNamespace,
+		dependsOnPods:  d.dependsOnPods,
+		preemption:     d.preemption,
+	}
 	if d.preemption != "" {
 		id.priority = d.template.Spec.Priority
 	}
@@ -120,8 +126,8 @@ func NewQueue(cfg QueueConfig) (*Queue, error) {
 	}, nil
 }
 
-// Add queues a pending pod for an immediate attempt. For a pod that is already queued it does nothing, unless the priority
-// has changed or retry is set. Set retry when the pod's requirements have changed.
+// Add queues a pending pod for an immediate attempt. For a pod that is already queued it does nothing, unless the
+// priority has changed or retry is set. Set retry when the pod's requirements have changed.
 func (q *Queue) Add(ref PodRef, priority int32, retry bool) {
 	e := q.pods[ref]
 	if e == nil {
@@ -200,8 +206,8 @@ func (q *Queue) nextTimeout() *nominationTimeout {
 	return nil
 }
 
-// Next returns the next pod to try; ok is false if none is ready. The caller must report the outcome with Failed, Retry,
-// Done or Delete.
+// Next returns the next pod to try; ok is false if none is ready. The caller must report the outcome with Failed,
+// Retry, Done or Delete.
 func (q *Queue) Next(now time.Time) (ref PodRef, ok bool) {
 	for len(q.backoff.items) > 0 && !q.backoff.items[0].backoffExpiry.After(now) {
 		q.moveToSubQueue(q.backoff.items[0], inActive)
@@ -247,7 +253,10 @@ func (q *Queue) Failed(ref PodRef, why Diagnosis, now time.Time) {
 			missed = why.state == nil || q.inFlightEvents[i].CountFitting(why.template.Spec) > 0
 		}
 	}
-	if first, _ := slices.BinarySearchFunc(q.inFlightEvents, e.poppedAtEvent+1, func(v improvedNode, seq uint64) int { return cmp.Compare(v.seq, seq) }); !missed && why.state != nil {
+	first, _ := slices.BinarySearchFunc(q.inFlightEvents, e.poppedAtEvent+1, func(v improvedNode, seq uint64) int {
+		return cmp.Compare(v.seq, seq)
+	})
+	if !missed && why.state != nil {
 		missed = why.state.countPreemptionCandidates(&why, q.inFlightEvents[first:], 1) > 0
 	}
 	if e.diagnosis.groupKey() != why.groupKey() { // its wakeup was meant for its old group
@@ -267,8 +276,8 @@ func (q *Queue) Failed(ref PodRef, why Diagnosis, now time.Time) {
 	}
 }
 
-// Retry reports that a pod returned by Next could not be bound for a reason unrelated to nodes. It is tried again after its
-// backoff.
+// Retry reports that a pod returned by Next could not be bound for a reason unrelated to nodes. It is tried again after
+// its backoff.
 func (q *Queue) Retry(ref PodRef, now time.Time) {
 	if e := q.pods[ref]; e != nil && e.subQueue == inFlight {
 		e.backoffExpiry = now.Add(q.backoffDuration(e.attempts))
@@ -333,7 +342,8 @@ func (q *Queue) regroupUnschedulable(s *State) {
 		if p := s.lookupPod(e.ref); p != nil && e.diagnosis.state != nil {
 			class, related := s.eng.ClassOf(p.Template)
 			e.diagnosis.template, e.diagnosis.class = p.Template, class
-			e.diagnosis.dependsOnPods = e.diagnosis.dependsOnPods || related // once a term is gone, the pod may fit on an unchanged node
+			// Once a term is gone, the pod may fit on an unchanged node.
+			e.diagnosis.dependsOnPods = e.diagnosis.dependsOnPods || related
 		}
 		q.moveToSubQueue(e, inUnschedulable)
 	}
@@ -370,8 +380,8 @@ func (q *Queue) wakePod(e *queuedPod) {
 	e.woken, q.wokenPriority = true, max(q.wokenPriority, e.priority)
 }
 
-// NextWake returns when to call Next again if nothing else happens; ok is false if only a change can make a pod ready. A pod
-// that waits for victims is retried after Config.NominateFor, provided that PlanOptions.Now was set.
+// NextWake returns when to call Next again if nothing else happens; ok is false if only a change can make a pod ready.
+// A pod that waits for victims is retried after Config.NominateFor, provided that PlanOptions.Now was set.
 func (q *Queue) NextWake(now time.Time) (at time.Time, ok bool) {
 	if len(q.active.items) > 0 {
 		return now, true

@@ -38,5 +38,6 @@ func byPriorityAndArrival(a, b *queuedPod) bool {
 }
 
 func byBackoffExpiry(a, b *queuedPod) bool {
-	return a.backoffExpiry.Before(b.backoffExpiry) || a.backoffExpiry.Equal(b.backoffExpiry) && byPriorityAndArrival(a, b)
+	return a.backoffExpiry.Before(b.backoffExpiry) ||
+		a.backoffExpiry.Equal(b.backoffExpiry) && byPriorityAndArrival(a, b)
 }

@@ -47,19 +47,29 @@ func TestWokenByTheRightChange(t *testing.T) {
 			[]change{set(with(func(n *Node) { n.Unschedulable = true; n.Labels["a"] = "b" })),
 				set(with(func(n *Node) { n.Unschedulable = true; n.Allocatable["cpu"] = 9 }))},
 			set(full)},
-		"taint": {with(func(n *Node) { n.Taints = []Taint{{Key: "k", Value: "v", Effect: NoSchedule}} }), nil, plain, FilterTaint,
+		"taint": {with(func(n *Node) {
+			n.Taints = []Taint{{Key: "k", Value: "v", Effect: NoSchedule}}
+		}), nil, plain, FilterTaint,
 			[]change{set(with(func(n *Node) { n.Taints = []Taint{{Key: "k", Value: "w", Effect: NoExecute}} }))},
 			set(with(func(n *Node) { n.Taints = []Taint{{Key: "k", Value: "v", Effect: PreferNoSchedule}} }))},
 		"selector": {full, nil, pod(func(p *Pod) { p.NodeSelector = clusterparts.Labels{"a": "b"} }), FilterSelector,
-			[]change{set(with(func(n *Node) { n.Labels["a"] = "c" })), set(with(func(n *Node) { n.Allocatable["cpu"] = 9 }))},
+			[]change{
+				set(with(func(n *Node) { n.Labels["a"] = "c" })),
+				set(with(func(n *Node) { n.Allocatable["cpu"] = 9 })),
+			},
 			set(with(func(n *Node) { n.Labels["a"] = "b" }))},
 		"capacity": {full, nil, pod(func(p *Pod) { p.Requests = Resources{"cpu": 3} }), FilterCapacity,
-			[]change{set(with(func(n *Node) { n.Allocatable["memory"] = 9 })), set(with(func(n *Node) { n.Labels["a"] = "c" }))},
+			[]change{
+				set(with(func(n *Node) { n.Allocatable["memory"] = 9 })),
+				set(with(func(n *Node) { n.Labels["a"] = "c" })),
+			},
 			set(with(func(n *Node) { n.Allocatable["cpu"] = 3 }))},
 		"another node": {full, nil, pod(func(p *Pod) { p.Requests = Resources{"cpu": 3} }), FilterCapacity,
 			[]change{set(Node{Name: "small", Allocatable: Resources{"cpu": 2}})},
 			set(Node{Name: "large", Allocatable: Resources{"cpu": 3}})},
-		"resources": {full, []Pod{holder("a", 1), holder("b", 1)}, pod(func(p *Pod) { p.Requests = Resources{"cpu": 2} }), FilterResources,
+		"resources": {full, []Pod{holder("a", 1), holder("b", 1)}, pod(func(p *Pod) {
+			p.Requests = Resources{"cpu": 2}
+		}), FilterResources,
 			[]change{func(s *State) error { return s.DeletePod("d/a") }}, // frees one of the two that it needs
 			func(s *State) error { return s.DeletePod("d/b") }},
 		"pods": {full, []Pod{holder("a", 0), holder("b", 0)}, plain, FilterResources,

@@ -45,5 +45,8 @@ func (s *State) DeleteQuota(key string) error {
 }
 
 func quotaMutation(namespace, name string, hard Resources) mutation {
-	return &valueMutation[Resources]{hard, func(s *sharedState, hard Resources) Resources { return s.eng.SetQuota(namespace, name, hard) }}
+	return &valueMutation[Resources]{
+		hard,
+		func(s *sharedState, hard Resources) Resources { return s.eng.SetQuota(namespace, name, hard) },
+	}
 }

@@ -54,7 +54,11 @@ func TestQuotaCountsOwnNamespaceOnly(t *testing.T) {
 	}
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "one", Requests: Resources{"cpu": 1}}))
 	for i := range 3 {
-		must(t, s.SetPod(Pod{Namespace: "e", Name: fmt.Sprint("part-", i), Share: Share{Resource: "x/gpu", Milli: 500}}))
+		must(t, s.SetPod(Pod{
+			Namespace: "e",
+			Name:      fmt.Sprint("part-", i),
+			Share:     Share{Resource: "x/gpu", Milli: 500},
+		}))
 	}
 	plan := s.Plan(nil, PlanOptions{})
 	if len(plan.Bind) != 3 || plan.Unplaced[PodRef{"e", "part-2"}].String() != "0/1 nodes: 1 quota of x/gpu used up" {

@@ -11,9 +11,9 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
-// A pod that waits for a node is a request, and is rejected for any fault. A node or a bound pod exists whether or not it is
-// valid here: rejecting the pod would promise its resources twice, and rejecting the node would lose its pods. These are
-// salvaged: reduced to their valid fields, with the paths of the others in Unread.
+// A pod that waits for a node is a request, and is rejected for any fault. A node or a bound pod exists whether or not
+// it is valid here: rejecting the pod would promise its resources twice, and rejecting the node would lose its pods.
+// These are salvaged: reduced to their valid fields, with the paths of the others in Unread.
 
 // fieldPaths lists fields in Kubernetes' notation.
 type fieldPaths []string
@@ -42,7 +42,8 @@ func (l fieldPaths) affectsIdentity() bool {
 }
 
 func (l fieldPaths) affectsRequests() bool {
-	return slices.ContainsFunc(l, enclosesRequests) || l.mentionsAny(".resources.requests", ".resources.limits", ".allocatedResources", "spec.overhead")
+	return slices.ContainsFunc(l, enclosesRequests) ||
+		l.mentionsAny(".resources.requests", ".resources.limits", ".allocatedResources", "spec.overhead")
 }
 
 // enclosesRequests reports whether a path is that of a list of containers, a whole container, or all resources of one.
@@ -54,7 +55,8 @@ func enclosesRequests(path string) bool {
 // affectsPlacement reports whether a pod with these unread fields may not fit on a node that passes all filters.
 func (l fieldPaths) affectsPlacement() bool {
 	return l.affectsRequests() ||
-		l.mentionsAny("spec.affinity", "spec.nodeSelector", pathTolerations, pathSpread, ".ports", "spec.resourceClaims", "spec.volumes")
+		l.mentionsAny("spec.affinity", "spec.nodeSelector", pathTolerations, pathSpread, ".ports",
+			"spec.resourceClaims", "spec.volumes")
 }
 
 func (l fieldPaths) isAllStatus() bool {
@@ -65,8 +67,8 @@ func (l fieldPaths) mergedWith(unread []string) []string {
 	return slices.Compact(slices.Sorted(slices.Values(append(slices.Clone(unread), l...))))
 }
 
-// validateOrSalvage leaves p valid, or returns all its faults, including those found while decoding it. It does not write to
-// the maps and slices that p came with.
+// validateOrSalvage leaves p valid, or returns all its faults, including those found while decoding it. It does not
+// write to the maps and slices that p came with.
 func (p *Pod) validateOrSalvage(decoding []manifest.Fault) error {
 	c := p.findFaults()
 	if len(decoding)+len(c.Faults) == 0 {
@@ -94,7 +96,11 @@ func (p *Pod) dropInvalidFields(invalid fieldPaths) {
 	p.Spread = validElements(p.Spread, pathSpread, invalid)
 	p.HostPorts = validElements(p.HostPorts, pathHostPorts, invalid)
 	p.Gates = validElements(p.Gates, pathGates, invalid)
-	for path, name := range map[string]*string{pathGang: &p.Gang, pathNominated: &p.Nominated, pathOwners: &p.DaemonSet} {
+	for path, name := range map[string]*string{
+		pathGang:      &p.Gang,
+		pathNominated: &p.Nominated,
+		pathOwners:    &p.DaemonSet,
+	} {
 		if invalid.hasAny(path) {
 			*name = ""
 		}
@@ -131,7 +137,8 @@ func (p *Pod) salvageTolerations(invalid fieldPaths) {
 	p.Tolerations = kept
 }
 
-// keepKnownRequests raises the requests of a bound pod to their previous values, and keeps its share, if some cannot be read.
+// keepKnownRequests raises the requests of a bound pod to their previous values, and keeps its share, if some cannot be
+// read.
 func (s *sharedState) keepKnownRequests(p *Pod) {
 	if len(p.Unread) == 0 || !fieldPaths(p.Unread).affectsRequests() {
 		return
@@ -152,7 +159,8 @@ func (n *Node) validateOrSalvage(decoding []manifest.Fault) error {
 		return nil
 	}
 	unread, amounts := pathsOfFaults(decoding, c.Faults), validAmounts(n.Allocatable)
-	maps.DeleteFunc(amounts, func(name string, _ int64) bool { return n.Allocatable[name] > maxAmount }) // capping would promise too much
+	// Capping would promise too much.
+	maps.DeleteFunc(amounts, func(name string, _ int64) bool { return n.Allocatable[name] > maxAmount })
 	if unread.affectsIdentity() || len(amounts) == 0 {
 		return decodingError(c.Object, append(decoding, c.Faults...))
 	}
@@ -192,7 +200,9 @@ func validElements[T any](list []T, path string, invalid fieldPaths) (kept []T) 
 
 func validLabels(labels clusterparts.Labels) clusterparts.Labels {
 	labels = maps.Clone(labels)
-	maps.DeleteFunc(labels, func(k, v string) bool { return manifest.LabelKey(k) != "" || manifest.LabelValue(v) != "" })
+	maps.DeleteFunc(labels, func(k, v string) bool {
+		return manifest.LabelKey(k) != "" || manifest.LabelValue(v) != ""
+	})
 	return labelsOrNil(labels)
 }
 

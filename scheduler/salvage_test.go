@@ -48,16 +48,34 @@ func TestBoundPodCountsWhateverIsUnread(t *testing.T) {
 
 func TestSetPodSalvagesEveryField(t *testing.T) {
 	labels := clusterparts.Labels{"app": "a", "-": ""}
-	p := Pod{Namespace: "d", Name: "p", Node: "n", Labels: labels, NodeSelector: labels, Gang: "!", Nominated: "!", DaemonSet: "!", Gates: []string{"!"},
-		Requests: Resources{"cpu": -1, "memory": 5, "pods": 1}, Share: Share{Resource: "gpu", Milli: 1200}, Tolerations: []Toleration{{}},
-		NodeAffinity: []NodeTerm{{Names: []clusterparts.Requirement{{}}}}, PreferNodes: []PreferredNodes{{}}, PreferPods: []PreferredPods{{}},
-		PodAffinity: []PodTerm{{}}, PodAntiAffinity: []PodTerm{{}, {TopologyKey: "zone"}}, Spread: []Spread{{}}, HostPorts: []HostPort{{}, {Port: 1}, {Port: 1}}}
+	p := Pod{
+		Namespace:       "d",
+		Name:            "p",
+		Node:            "n",
+		Labels:          labels,
+		NodeSelector:    labels,
+		Gang:            "!",
+		Nominated:       "!",
+		DaemonSet:       "!",
+		Gates:           []string{"!"},
+		Requests:        Resources{"cpu": -1, "memory": 5, "pods": 1},
+		Share:           Share{Resource: "gpu", Milli: 1200},
+		Tolerations:     []Toleration{{}},
+		NodeAffinity:    []NodeTerm{{Names: []clusterparts.Requirement{{}}}},
+		PreferNodes:     []PreferredNodes{{}},
+		PreferPods:      []PreferredPods{{}},
+		PodAffinity:     []PodTerm{{}},
+		PodAntiAffinity: []PodTerm{{}, {TopologyKey: "zone"}},
+		Spread:          []Spread{{}},
+		HostPorts:       []HostPort{{}, {Port: 1}, {Port: 1}},
+	}
 	s, before := newTestState(t), p.clone()
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "p", Node: "n", Requests: Resources{"cpu": 3}}))
 	must(t, s.SetPod(p))
 	got, _ := s.Pod(p.Ref())
 	must(t, got.Validate())
-	if !maps.Equal(got.Requests, Resources{"cpu": 3, "memory": 5, "gpu": 2}) || len(got.Labels) != 1 || len(got.HostPorts) != 1 || len(got.PodAntiAffinity) != 1 {
+	if !maps.Equal(got.Requests, Resources{"cpu": 3, "memory": 5, "gpu": 2}) || len(got.Labels) != 1 ||
+		len(got.HostPorts) != 1 || len(got.PodAntiAffinity) != 1 {
 		t.Errorf("%+v", got)
 	}
 	if !reflect.DeepEqual(p, before) {
@@ -72,8 +90,16 @@ func decodeBoundPod(t *testing.T, spec string) (p Pod) {
 }
 
 func TestUnreadUpdateKeepsRequestsAndShare(t *testing.T) {
-	known := Pod{Namespace: "default", Name: "p", Node: "n", Requests: Resources{"cpu": 3}, Share: Share{Resource: "gpu", Milli: 600, Device: 2}}
-	for _, containers := range []string{`1`, `[1]`, `[{"resources":"large"}]`, `[{"resources":{"requests":{"cpu":"x","gpu":"x"}}}]`} {
+	known := Pod{
+		Namespace: "default",
+		Name:      "p",
+		Node:      "n",
+		Requests:  Resources{"cpu": 3},
+		Share:     Share{Resource: "gpu", Milli: 600, Device: 2},
+	}
+	for _, containers := range []string{
+		`1`, `[1]`, `[{"resources":"large"}]`, `[{"resources":{"requests":{"cpu":"x","gpu":"x"}}}]`,
+	} {
 		s := newTestState(t)
 		must(t, s.SetNode(Node{Name: "n", Allocatable: Resources{"cpu": 4, "gpu": 2}}))
 		must(t, s.SetPod(known))
@@ -106,7 +132,12 @@ func TestUnreadTolerationNeitherEvictsNorMoves(t *testing.T) {
 	must(t, s.SetNode(Node{Name: "spare"}))
 	for _, key := range []string{"sla", "other"} {
 		must(t, s.SetNode(Node{Name: key, Taints: []Taint{{Key: key, Value: "1", Effect: NoExecute}}}))
-		must(t, s.SetPod(Pod{Namespace: "d", Name: key, Node: key, Tolerations: []Toleration{{Key: "sla", Operator: "Like"}}}))
+		must(t, s.SetPod(Pod{
+			Namespace:   "d",
+			Name:        key,
+			Node:        key,
+			Tolerations: []Toleration{{Key: "sla", Operator: "Like"}},
+		}))
 	}
 	if due := s.Evictions(time.Unix(1, 0)); len(due) != 1 || due[0].Node != "other" {
 		t.Errorf("evictions: %v", due)
@@ -126,13 +157,16 @@ func TestNodeCountsWhateverIsUnread(t *testing.T) {
 		{`"unschedulable":"yes"`, "", "spec.unschedulable", "0/1 nodes: 1 cordoned"},
 	} {
 		var n Node
-		must(t, json.Unmarshal([]byte(`{"metadata":{"name":"n"},"spec":{`+c.spec+`},"status":{"allocatable":{"cpu":1`+c.amount+`}}}`), &n))
+		must(t, json.Unmarshal(
+			[]byte(`{"metadata":{"name":"n"},"spec":{`+c.spec+`},"status":{"allocatable":{"cpu":1`+c.amount+`}}}`), &n,
+		))
 		must(t, n.Validate())
 		s := newTestState(t)
 		must(t, s.SetNode(n))
 		must(t, s.SetPod(Pod{Namespace: "d", Name: "p", Requests: Resources{"cpu": 1}}))
 		n, _ = s.Node("n")
-		if got := s.Explain(PodRef{"d", "p"}).String(); got != c.diagnosis || !slices.Equal(n.Unread, []string{c.unread}) {
+		got := s.Explain(PodRef{"d", "p"}).String()
+		if got != c.diagnosis || !slices.Equal(n.Unread, []string{c.unread}) {
 			t.Errorf("%v: %s, unread %v", c, got, n.Unread)
 		}
 	}

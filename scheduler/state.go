@@ -14,8 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
-// State holds nodes and pods, and makes plans for them. All methods are safe for concurrent use, and none waits for I/O.
-// Arguments are copied, except for the contents of affinity terms, which the caller must not modify afterwards.
+// State holds nodes and pods, and makes plans for them. All methods are safe for concurrent use, and none waits for
+// I/O. Arguments are copied, except for the contents of affinity terms, which the caller must not modify afterwards.
 type State struct {
 	*sharedState
 	version     *version
@@ -23,8 +23,8 @@ type State struct {
 	events      engine.Events // since the last call of Changed
 }
 
-// sharedState is the single copy of the data that a State and its forks share. It is held at the version of the State that
-// was used last (fork.go), plus the tentative changes in the undo log (undo.go).
+// sharedState is the single copy of the data that a State and its forks share. It is held at the version of the State
+// that was used last (fork.go), plus the tentative changes in the undo log (undo.go).
 type sharedState struct {
 	cfg Config
 	// mu guards the fields below and those of every State that shares them. Acquire it through the methods in lock.go.
@@ -76,13 +76,18 @@ func isPending(p *engine.Pod) bool {
 }
 
 func samePodState(p, o *engine.Pod) bool {
-	return p.Template == o.Template && p.Node == o.Node && p.Device == o.Device && p.Terminating == o.Terminating && p.Finished == o.Finished &&
+	return p.Template == o.Template && p.Node == o.Node && p.Device == o.Device && p.Terminating == o.Terminating &&
+		p.Finished == o.Finished &&
 		p.Started == o.Started && p.Nominated == o.Nominated
 }
 
 func exportPod(p *engine.Pod) Pod {
 	v := compiledSpecOf(p.Spec).pod.clone()
-	v.Name, v.Labels, v.Node, v.Terminating, v.Finished = p.Name, maps.Clone(p.Labels.Labels), p.Node, p.Terminating, p.Finished
+	v.Name = p.Name
+	v.Labels = maps.Clone(p.Labels.Labels)
+	v.Node = p.Node
+	v.Terminating = p.Terminating
+	v.Finished = p.Finished
 	v.Nominated = p.Nominated
 	if p.Node != "" {
 		v.Share.Device = p.Device
@@ -110,10 +115,17 @@ func New(cfg Config) (*State, error) {
 		claimGenerations: map[string]int64{},
 		simulatedEvents:  engine.Events{ImprovedNodes: map[string]struct{}{}},
 	}
-	opts := engine.Options{Objective: string(cfg.Objective), Device: cfg.Device, Weights: maps.Clone(cfg.Weights), Overcommit: maps.Clone(cfg.Overcommit)}
+	opts := engine.Options{
+		Objective:  string(cfg.Objective),
+		Device:     cfg.Device,
+		Weights:    maps.Clone(cfg.Weights),
+		Overcommit: maps.Clone(cfg.Overcommit),
+	}
 	if cfg.Score != nil {
 		opts.Objective, opts.Score = engine.CustomScore, func(sp *engine.Spec, n *engine.Node) float64 {
-			return cfg.Score(&compiledSpecOf(sp).pod, n.Static.(staticFilter).Node, func(r string) int64 { return c.eng.FreeByName(n, r) }) //nolint:errcheck // always a staticFilter
+			return cfg.Score(&compiledSpecOf(sp).pod, n.Static.(staticFilter).Node, func(r string) int64 {
+				return c.eng.FreeByName(n, r)
+			}) //nolint:errcheck // always a staticFilter
 		}
 	}
 	c.eng = engine.New(opts)
@@ -142,10 +154,10 @@ func (s *State) Stats() Stats {
 	}
 }
 
-// SetNode adds or replaces a node; its pods stay. A node with invalid fields counts as far as it is valid, and Node.Unread
-// names the rest: a taint with an unknown effect acts as NoSchedule, and any other unreadable restriction cordons the node.
-// If its name is invalid, or it has no valid allocatable amount, it is instead rejected with the error of [Node.Validate], and
-// the previous value stays.
+// SetNode adds or replaces a node; its pods stay. A node with invalid fields counts as far as it is valid, and
+// Node.Unread names the rest: a taint with an unknown effect acts as NoSchedule, and any other unreadable restriction
+// cordons the node. If its name is invalid, or it has no valid allocatable amount, it is instead rejected with the
+// error of [Node.Validate], and the previous value stays.
 func (s *State) SetNode(new Node) error {
 	err := new.validateOrSalvage(nil)
 	s.lockForWrite()
@@ -156,7 +168,8 @@ func (s *State) SetNode(new Node) error {
 	}
 	if n := s.nodes[new.Name]; n == nil || !n.sameAttributes(&new) {
 		new = new.clone()
-		if i := slices.IndexFunc(s.recentAllocatable[:], func(r Resources) bool { return maps.Equal(r, new.Allocatable) }); i >= 0 {
+		i := slices.IndexFunc(s.recentAllocatable[:], func(r Resources) bool { return maps.Equal(r, new.Allocatable) })
+		if i >= 0 {
 			new.Allocatable = s.recentAllocatable[i]
 		} else {
 			copy(s.recentAllocatable[1:], s.recentAllocatable[:])
@@ -167,7 +180,8 @@ func (s *State) SetNode(new Node) error {
 	return nil
 }
 
-// DeleteNode removes a node. Its pods stay bound to its name, and [State.Lost] lists them. An unknown name is not an error.
+// DeleteNode removes a node. Its pods stay bound to its name, and [State.Lost] lists them. An unknown name is not an
+// error.
 func (s *State) DeleteNode(name string) error {
 	s.lockForWrite()
 	defer s.mu.Unlock()
@@ -177,8 +191,8 @@ func (s *State) DeleteNode(name string) error {
 	return nil
 }
 
-// SetNamespace sets the labels by which affinity terms select a namespace. A namespace that was not set has only the label
-// with its name. An invalid value is rejected with joined [*clusterparts.FieldError].
+// SetNamespace sets the labels by which affinity terms select a namespace. A namespace that was not set has only the
+// label with its name. An invalid value is rejected with joined [*clusterparts.FieldError].
 func (s *State) SetNamespace(new clusterparts.Namespace) error {
 	c := newValidator("Namespace " + new.Name)
 	c.checkNameSyntax("metadata.name", new.Name, manifest.DNSLabel)
@@ -207,9 +221,9 @@ func (s *State) DeleteNamespace(name string) error {
 	return nil
 }
 
-// SetPod adds or replaces a pod. An invalid pod that waits for a node is rejected with the error of [Pod.Validate], and the
-// previous value stays. A bound or finished pod is rejected only for its namespace, name or node name. Otherwise it counts as
-// far as it is valid, even if it overcommits its node, and Pod.Unread names the rest.
+// SetPod adds or replaces a pod. An invalid pod that waits for a node is rejected with the error of [Pod.Validate], and
+// the previous value stays. A bound or finished pod is rejected only for its namespace, name or node name. Otherwise it
+// counts as far as it is valid, even if it overcommits its node, and Pod.Unread names the rest.
 func (s *State) SetPod(new Pod) error {
 	err := new.validateOrSalvage(nil)
 	s.lockForWrite()
@@ -229,7 +243,8 @@ func (s *State) SetPod(new Pod) error {
 	}
 	ref := podRefOf(next)
 	p := s.lookupPod(ref)
-	if p != nil && isPending(p) && isPending(next) && next.Nominated == "" && p.Spec == next.Spec { // keep a nomination made by Commit
+	if p != nil && isPending(p) && isPending(next) && next.Nominated == "" && p.Spec == next.Spec {
+		// Keep a nomination made by Commit.
 		next.Nominated, next.AssignedAt = p.Nominated, p.AssignedAt
 	}
 	if p == nil && isPending(next) && !compiledSpecOf(next.Spec).pinned { // pinned pods say nothing about the workload
@@ -283,8 +298,8 @@ func (s *State) Node(name string) (Node, bool) {
 // Profiles returns the keys of Config.Profiles, sorted.
 func (s *State) Profiles() []string { return keysInOrder(s.cfg.Profiles) }
 
-// Lost returns the pods that are bound to a node that does not exist, sorted. The caller unbinds them once it is sure that
-// the node will not return.
+// Lost returns the pods that are bound to a node that does not exist, sorted. The caller unbinds them once it is sure
+// that the node will not return.
 func (s *State) Lost() []PodRef {
 	s.lockForRead()
 	defer s.mu.Unlock()

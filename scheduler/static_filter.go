@@ -36,11 +36,13 @@ func (n staticFilter) matchesSelectorAndAffinity(sp *compiledSpec) bool {
 }
 
 func (n staticFilter) matchesNodeAffinity(sp *compiledSpec) bool {
-	return len(sp.required) == 0 || slices.ContainsFunc(sp.required, func(t kube.NodeMatcher) bool { return t.Matches(n.Name, n.Labels) })
+	return len(sp.required) == 0 || slices.ContainsFunc(sp.required, func(t kube.NodeMatcher) bool {
+		return t.Matches(n.Name, n.Labels)
+	})
 }
 
-// preferencePenalty adds 100 for each untolerated PreferNoSchedule taint, and the weight of each preferred term that the
-// node does not match.
+// preferencePenalty adds 100 for each untolerated PreferNoSchedule taint, and the weight of each preferred term that
+// the node does not match.
 func (n staticFilter) preferencePenalty(sp *compiledSpec) (cost int32) {
 	for _, t := range n.Taints {
 		if t.Effect == PreferNoSchedule && !toleratesTaint(sp.pod.Tolerations, t) {
@@ -66,7 +68,8 @@ func (n staticFilter) checkCompiled(t *compiledSpec) (s engine.StaticResult) {
 	if n.untoleratedTaint(&t.pod) == nil {
 		s |= engine.ToleratesTaints
 	}
-	if s == engine.MatchesAffinity|engine.ToleratesTaints && (!n.Unschedulable || toleratesTaint(t.pod.Tolerations, taintUnschedulable)) &&
+	if s == engine.MatchesAffinity|engine.ToleratesTaints &&
+		(!n.Unschedulable || toleratesTaint(t.pod.Tolerations, taintUnschedulable)) &&
 		(n.custom == nil || n.custom(&t.pod, n.Node) == "") {
 		s |= engine.PassesStatic
 	}
@@ -85,7 +88,9 @@ func (n staticFilter) StaticRefusals(sp *engine.Spec) (all []engine.Refusal) {
 	t := compiledSpecOf(sp)
 	p := &t.pod
 	add := func(f Filter, detail string) { all = append(all, engine.Refusal{Filter: string(f), Detail: detail}) }
-	other := t.pinned && !slices.ContainsFunc(t.required, func(t kube.NodeMatcher) bool { return t.AllowsNodeName(n.Name) })
+	other := t.pinned && !slices.ContainsFunc(t.required, func(t kube.NodeMatcher) bool {
+		return t.AllowsNodeName(n.Name)
+	})
 	if other { // kube-scheduler drops such nodes in PreFilter, before any other filter
 		add(FilterSelector, "")
 	}

@@ -45,7 +45,10 @@ func ParseTaint(s string) (Taint, error) {
 	key, value, _ := strings.Cut(what, "=")
 	t := Taint{Key: key, Value: value, Effect: Effect(effect)}
 	if !ok || key == "" || !t.Effect.isKnown() {
-		return Taint{}, &clusterparts.FieldError{Object: fmt.Sprintf("taint %q", s), Reason: "want key=value:NoSchedule, PreferNoSchedule or NoExecute"}
+		return Taint{}, &clusterparts.FieldError{
+			Object: fmt.Sprintf("taint %q", s),
+			Reason: "want key=value:NoSchedule, PreferNoSchedule or NoExecute",
+		}
 	}
 	return t, nil
 }
@@ -109,9 +112,9 @@ type Due struct {
 	At   time.Time
 }
 
-// Evictions lists the pods that must be evicted because of NoExecute taints, earliest first. A pod is due at once if it does
-// not tolerate a taint, or else when the first toleration that it needs expires. That time counts from Taint.Added (from now
-// if it is zero), or from the pod's arrival if that is later. The State evicts nothing itself.
+// Evictions lists the pods that must be evicted because of NoExecute taints, earliest first. A pod is due at once if it
+// does not tolerate a taint, or else when the first toleration that it needs expires. That time counts from Taint.Added
+// (from now if it is zero), or from the pod's arrival if that is later. The State evicts nothing itself.
 func (s *State) Evictions(now time.Time) (due []Due) {
 	s.lockForRead()
 	defer s.mu.Unlock()
@@ -127,7 +130,9 @@ func (s *State) Evictions(now time.Time) (due []Due) {
 			if p.Terminating {
 				continue
 			}
-			if at, ever := taintEvictionTime(compiledSpecOf(p.Spec).pod.Tolerations, taints, now, max(p.Started, p.AssignedAt)); ever {
+			at, ever := taintEvictionTime(compiledSpecOf(p.Spec).pod.Tolerations, taints, now,
+				max(p.Started, p.AssignedAt))
+			if ever {
 				due = append(due, Due{podRefOf(p), n.Name, at})
 			}
 		}

@@ -10,7 +10,14 @@ func TestEvictions(t *testing.T) {
 	at := func(seconds int) time.Time { return start.Add(time.Duration(seconds) * time.Second) }
 	seconds := func(n int64) *int64 { return &n }
 	s := newTestState(t)
-	must(t, s.SetNode(Node{Name: "n", Taints: []Taint{{Key: "a", Effect: NoExecute, Added: start}, {Key: "b", Effect: NoExecute}, {Key: "c", Effect: NoSchedule}}}))
+	must(t, s.SetNode(Node{
+		Name: "n",
+		Taints: []Taint{
+			{Key: "a", Effect: NoExecute, Added: start},
+			{Key: "b", Effect: NoExecute},
+			{Key: "c", Effect: NoSchedule},
+		},
+	}))
 	for name, ts := range map[string][]Toleration{
 		"none":    nil,
 		"one":     {{Key: "a", Operator: OpExists}},
@@ -22,7 +29,10 @@ func TestEvictions(t *testing.T) {
 		must(t, s.SetPod(Pod{Namespace: "d", Name: "p-" + name[:2], Node: "n", Tolerations: ts}))
 	}
 	want := []Due{
-		{PodRef{"d", "p-no"}, "n", start}, {PodRef{"d", "p-on"}, "n", at(10)}, {PodRef{"d", "p-ti"}, "n", at(40)}, {PodRef{"d", "p-fi"}, "n", at(50)},
+		{PodRef{"d", "p-no"}, "n", start},
+		{PodRef{"d", "p-on"}, "n", at(10)},
+		{PodRef{"d", "p-ti"}, "n", at(40)},
+		{PodRef{"d", "p-fi"}, "n", at(50)},
 	}
 	if got := s.Evictions(at(10)); !slices.Equal(got, want) {
 		t.Errorf("%v, want %v", got, want)
@@ -30,9 +40,18 @@ func TestEvictions(t *testing.T) {
 }
 
 func TestNumericTolerations(t *testing.T) {
-	for value, matches := range map[string]Operator{"99": OpLessThan, "-1": OpLessThan, "1000": OpGreaterThan, "950": "", "099": "", "high": "", "": ""} {
+	for value, matches := range map[string]Operator{
+		"99":   OpLessThan,
+		"-1":   OpLessThan,
+		"1000": OpGreaterThan,
+		"950":  "",
+		"099":  "",
+		"high": "",
+		"":     "",
+	} {
 		for _, op := range []Operator{OpLessThan, OpGreaterThan} {
-			if got := (Toleration{Key: "sla", Operator: op, Value: "950"}).Tolerates(Taint{Key: "sla", Value: value}); got != (op == matches) {
+			got := (Toleration{Key: "sla", Operator: op, Value: "950"}).Tolerates(Taint{Key: "sla", Value: value})
+			if got != (op == matches) {
 				t.Errorf("%q %s 950: %v", value, op, got)
 			}
 		}

@@ -9,8 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler/internal/kube"
 )
 
-// compiledSpec is this package's data for an engine.Spec. It is shared by pods that differ only in name, labels, node and
-// status.
+// compiledSpec is this package's data for an engine.Spec. It is shared by pods that differ only in name, labels, node
+// and status.
 type compiledSpec struct {
 	pod       Pod
 	required  []kube.NodeMatcher
@@ -19,7 +19,9 @@ type compiledSpec struct {
 	volumes   *podVolumes // nil: no claims to check
 }
 
-func compiledSpecOf(sp *engine.Spec) *compiledSpec { return sp.UserData.(*compiledSpec) } //nolint:errcheck // all specs are made here
+func compiledSpecOf(sp *engine.Spec) *compiledSpec {
+	return sp.UserData.(*compiledSpec)
+} //nolint:errcheck // all specs are made here
 
 func writePodTermKey(b *engine.KeyBuilder, t *PodTerm) {
 	b.AddStrings(t.Selector.String(), t.NamespaceSelector.String(), t.TopologyKey, strconv.Itoa(len(t.Namespaces)))
@@ -80,7 +82,8 @@ func (p *Pod) appendFitKey(b engine.KeyBuilder) engine.KeyBuilder {
 	}
 	for _, t := range p.Spread {
 		b.AddStrings(t.TopologyKey, t.Selector.String())
-		b.AddInts(int64(t.MaxSkew), int64(t.MinDomains), engine.BoolToInt(t.Soft), engine.BoolToInt(t.IgnoreAffinity), engine.BoolToInt(t.HonorTaints))
+		b.AddInts(int64(t.MaxSkew), int64(t.MinDomains), engine.BoolToInt(t.Soft), engine.BoolToInt(t.IgnoreAffinity),
+			engine.BoolToInt(t.HonorTaints))
 	}
 	return b
 }
@@ -90,8 +93,8 @@ func (p *Pod) hasPodConstraints() bool {
 	return len(p.PodAffinity)+len(p.PodAntiAffinity)+len(p.PreferPods)+len(p.Spread) > 0
 }
 
-// SameDemand reports whether two pods fit the same nodes equally well. Labels are compared too, because the anti-affinity of
-// other pods may select them.
+// SameDemand reports whether two pods fit the same nodes equally well. Labels are compared too, because the
+// anti-affinity of other pods may select them.
 func (p *Pod) SameDemand(o *Pod) bool {
 	return maps.Equal(p.Labels, o.Labels) && p.fitKey() == o.fitKey()
 }
@@ -144,7 +147,14 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 	}
 	t.pod.Name, t.pod.Node, t.pod.Share.Device, t.pod.Terminating, t.pod.Finished = "", "", 0, false, false
 	t.pod.Started, t.pod.Nominated = time.Time{}, ""
-	sp := &engine.Spec{Key: key, FitKey: fitKey, UserData: t, HasPreferences: len(p.PreferNodes) > 0, Objective: objective, Priority: p.Priority}
+	sp := &engine.Spec{
+		Key:            key,
+		FitKey:         fitKey,
+		UserData:       t,
+		HasPreferences: len(p.PreferNodes) > 0,
+		Objective:      objective,
+		Priority:       p.Priority,
+	}
 	for _, name := range keysInOrder(p.Requests) {
 		if need := p.Requests[name]; need > 0 {
 			sp.Requests = append(sp.Requests, engine.Request{Resource: s.eng.ResourceID(name), Amount: need})
@@ -194,8 +204,14 @@ func (s *sharedState) addPodConstraints(sp *engine.Spec, p *Pod) {
 		return m
 	}
 	for _, t := range p.Spread {
-		s.eng.AddSpread(sp, p.Namespace, t.TopologyKey, &engine.SpreadConstraint{MaxSkew: t.MaxSkew, MinDomains: t.MinDomains, Selector: t.Selector,
-			Soft: t.Soft, IgnoreAffinity: t.IgnoreAffinity, HonorTaints: t.HonorTaints})
+		s.eng.AddSpread(sp, p.Namespace, t.TopologyKey, &engine.SpreadConstraint{
+			MaxSkew:        t.MaxSkew,
+			MinDomains:     t.MinDomains,
+			Selector:       t.Selector,
+			Soft:           t.Soft,
+			IgnoreAffinity: t.IgnoreAffinity,
+			HonorTaints:    t.HonorTaints,
+		})
 	}
 	if len(p.PodAffinity) > 0 {
 		var all []engine.PodMatcher // a single pod must match all terms

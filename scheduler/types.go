@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Resources maps resource names to non-negative amounts: "cpu" in millicores, "memory" in bytes, others in units. Its JSON
-// form is that of Kubernetes: {"cpu": "500m", "memory": "1Gi"}.
+// Resources maps resource names to non-negative amounts: "cpu" in millicores, "memory" in bytes, others in units. Its
+// JSON form is that of Kubernetes: {"cpu": "500m", "memory": "1Gi"}.
 type Resources map[string]int64
 
 // ResourcePods is the resource of which every pod uses one.
@@ -48,10 +48,11 @@ type Pod struct {
 	Nominated       string    // nominatedNodeName: the node reserves resources for it while its victims terminate
 	Profile         string    // schedulerName: a key of Config.Profiles; any other value uses Config.Objective
 	Gang            string    // name of a Gang in its namespace
-	DaemonSet       string    // name of the DaemonSet that owns it: it is never moved, and Provision expects one on each new node
-	Gates           []string  // scheduling gates: it is not placed while it has any
-	Terminating     bool      // being deleted: it keeps its resources, and is not placed
-	Finished        bool      // succeeded or failed: it uses no resources
+	// name of the DaemonSet that owns it: it is never moved, and Provision expects one on each new node.
+	DaemonSet   string
+	Gates       []string // scheduling gates: it is not placed while it has any
+	Terminating bool     // being deleted: it keeps its resources, and is not placed
+	Finished    bool     // succeeded or failed: it uses no resources
 
 	NodeSelector    clusterparts.Labels // labels that its node must have
 	Tolerations     []Toleration
@@ -123,8 +124,10 @@ func (n Node) clone() Node {
 // clone copies the maps and slices. Those inside terms are shared, because they are never modified.
 func (p Pod) clone() Pod {
 	p.Labels, p.Requests, p.NodeSelector = maps.Clone(p.Labels), maps.Clone(p.Requests), maps.Clone(p.NodeSelector)
-	p.Tolerations, p.Unread, p.Gates, p.Claims = slices.Clone(p.Tolerations), slices.Clone(p.Unread), slices.Clone(p.Gates), slices.Clone(p.Claims)
-	p.NodeAffinity, p.PodAffinity, p.PodAntiAffinity = slices.Clone(p.NodeAffinity), slices.Clone(p.PodAffinity), slices.Clone(p.PodAntiAffinity)
+	p.Tolerations, p.Unread, p.Gates, p.Claims =
+		slices.Clone(p.Tolerations), slices.Clone(p.Unread), slices.Clone(p.Gates), slices.Clone(p.Claims)
+	p.NodeAffinity, p.PodAffinity, p.PodAntiAffinity =
+		slices.Clone(p.NodeAffinity), slices.Clone(p.PodAffinity), slices.Clone(p.PodAntiAffinity)
 	p.Spread, p.HostPorts = slices.Clone(p.Spread), slices.Clone(p.HostPorts)
 	p.PreferNodes, p.PreferPods = slices.Clone(p.PreferNodes), slices.Clone(p.PreferPods)
 	return p

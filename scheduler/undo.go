@@ -8,17 +8,17 @@ import (
 
 // The undo log
 //
-// Plan, Explain, Drain and the other what-if calls do not copy the cluster. They change the live data tentatively, so that
-// each decision sees the earlier ones, and record every change in sharedState.undo. The rules:
+// Plan, Explain, Drain and the other what-if calls do not copy the cluster. They change the live data tentatively, so
+// that each decision sees the earlier ones, and record every change in sharedState.undo. The rules:
 //
-//  1. Tentative changes are made only by the assume… methods in this file, under lockForSimulation. Each appends one entry,
-//     which rollbackTo knows how to reverse. (The engine's own dry runs restore everything before they return.)
+//  1. Tentative changes are made only by the assume… methods in this file, under lockForSimulation. Each appends one
+//     entry, which rollbackTo knows how to reverse. (The engine's own dry runs restore everything before they return.)
 //  2. To abandon part of a simulation, take a savepoint and roll back to it.
-//  3. The log is empty whenever mu is free, with one exception: Plan leaves its entries applied. If Commit of that plan comes
-//     next, commitUndoLog keeps them, and each node changes once instead of three times (apply, undo, apply). Any call that
-//     could observe them rolls them back first; see lock.go.
-//  4. The log is empty during a permanent change (applyMutation) and during a switch between forks (checkOutVersion). So
-//     tentative changes never enter the version history.
+//  3. The log is empty whenever mu is free, with one exception: Plan leaves its entries applied. If Commit of that plan
+//     comes next, commitUndoLog keeps them, and each node changes once instead of three times (apply, undo, apply). Any
+//     call that could observe them rolls them back first; see lock.go.
+//  4. The log is empty during a permanent change (applyMutation) and during a switch between forks (checkOutVersion).
+//     So tentative changes never enter the version history.
 
 // undoEntry records one tentative change.
 type undoEntry struct {
@@ -41,8 +41,8 @@ const (
 	opCordon                             // assumeCordoned
 )
 
-// assumePod charges a pod of a template to a feasible node, and returns the volume bindings assumed with it. p is nil for a
-// hypothetical replica.
+// assumePod charges a pod of a template to a feasible node, and returns the volume bindings assumed with it. p is nil
+// for a hypothetical replica.
 func (s *sharedState) assumePod(p *engine.Pod, tmpl engine.Template, n *engine.Node, device int32) []VolumeChoice {
 	volumes := s.chooseVolumes(tmpl, n)
 	for _, c := range volumes {
@@ -72,7 +72,13 @@ func (s *sharedState) assumePreempted(p *engine.Pod) {
 
 // assumeNominated reserves resources on a node for a pending pod that has no reservation.
 func (s *sharedState) assumeNominated(p *engine.Pod, n *engine.Node, device int32) {
-	s.undo = append(s.undo, undoEntry{op: opNominate, node: n, pod: p, alloc: engine.Allocation{Device: p.Device}, oldNominated: p.Nominated})
+	s.undo = append(s.undo, undoEntry{
+		op:           opNominate,
+		node:         n,
+		pod:          p,
+		alloc:        engine.Allocation{Device: p.Device},
+		oldNominated: p.Nominated,
+	})
 	p.Nominated, p.Device = n.Name, device
 	s.eng.AccountNomination(p, 1)
 }
@@ -119,7 +125,8 @@ func (s *sharedState) rollbackTo(savepoint int) {
 	s.undo = s.undo[:savepoint]
 }
 
-// rollbackAll reverses all tentative changes. It produces no events for [State.Changed], whichever lock the caller holds.
+// rollbackAll reverses all tentative changes. It produces no events for [State.Changed], whichever lock the caller
+// holds.
 func (s *sharedState) rollbackAll() {
 	events := s.eng.Events
 	s.eng.Events = &s.simulatedEvents
@@ -135,8 +142,8 @@ func (s *State) isPlanStillApplied(plan *Plan) bool {
 		})
 }
 
-// commitUndoLog makes the assumed pods permanent and empties the log. It requires isPlanStillApplied. It bypasses the version
-// history, so it also requires that s has no forks.
+// commitUndoLog makes the assumed pods permanent and empties the log. It requires isPlanStillApplied. It bypasses the
+// version history, so it also requires that s has no forks.
 func (s *State) commitUndoLog(now int64) {
 	for _, entry := range s.undo {
 		entry.pod.Node, entry.pod.Device, entry.pod.AssignedAt = entry.node.Name, entry.alloc.Device, now
@@ -150,11 +157,13 @@ func (s *State) commitUndoLog(now int64) {
 
 // exceedsBudgetSince reports whether a victim chosen after the savepoint exceeds a disruption budget.
 func (s *sharedState) exceedsBudgetSince(savepoint int) bool {
-	return slices.ContainsFunc(s.undo[savepoint:], func(k undoEntry) bool { return k.op == opPreempt && s.eng.ExceedsBudget(k.pod, true) })
+	return slices.ContainsFunc(s.undo[savepoint:], func(k undoEntry) bool {
+		return k.op == opPreempt && s.eng.ExceedsBudget(k.pod, true)
+	})
 }
 
-// accountEviction marks a pod as about to be evicted and charges its budgets (delta 1), or reverses that (delta -1). victim
-// means that the pod is preempted.
+// accountEviction marks a pod as about to be evicted and charges its budgets (delta 1), or reverses that (delta -1).
+// victim means that the pod is preempted.
 func (s *sharedState) accountEviction(p *engine.Pod, delta int32, victim bool) {
 	p.EvictionPlanned = delta > 0
 	if !p.Terminating {

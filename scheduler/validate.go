@@ -112,8 +112,8 @@ func (n *Node) findFaults() validator {
 	return c
 }
 
-// Validate returns a [*clusterparts.FieldError] for each invalid field, joined. Pod and node names must be DNS subdomains
-// and the namespace a DNS label, as in clusterparts.Pod.
+// Validate returns a [*clusterparts.FieldError] for each invalid field, joined. Pod and node names must be DNS
+// subdomains and the namespace a DNS label, as in clusterparts.Pod.
 func (p Pod) Validate() error {
 	c := p.findFaults()
 	return c.Err()
@@ -144,7 +144,8 @@ func (p *Pod) findFaults() validator {
 	c.checkConstraints(p)
 	if s := p.Share; s != (Share{}) && (s.Resource == "" || s.Resource == ResourcePods ||
 		s.Milli < 1 || s.Milli >= engine.WholeDevice || s.Device < 0 || s.Device > 0 && p.Node == "") {
-		c.Addf("spec.containers[*].resources.requests["+s.Resource+"]", "%d thousandths of device %d is not a valid share", s.Milli, s.Device)
+		c.Addf("spec.containers[*].resources.requests["+s.Resource+"]",
+			"%d thousandths of device %d is not a valid share", s.Milli, s.Device)
 	}
 	if _, asked := p.Requests[ResourcePods]; asked {
 		c.Add("spec.containers[*].resources.requests[pods]", "cannot be requested: every pod uses exactly one")
@@ -205,7 +206,9 @@ func (c *validator) checkConstraints(p *Pod) {
 			c.Addf(path+".minDomains", "%d: must be positive, and is allowed only with DoNotSchedule", t.MinDomains)
 		}
 		c.checkLabelKey(path+".topologyKey", t.TopologyKey)
-		if slices.ContainsFunc(p.Spread[:i], func(o Spread) bool { return o.TopologyKey == t.TopologyKey && o.Soft == t.Soft }) {
+		if slices.ContainsFunc(p.Spread[:i], func(o Spread) bool {
+			return o.TopologyKey == t.TopologyKey && o.Soft == t.Soft
+		}) {
 			c.Add(path, "another constraint has the same topologyKey and whenUnsatisfiable")
 		}
 	}
@@ -234,7 +237,8 @@ func (c *validator) checkNodeTerm(path string, t NodeTerm) {
 		c.Add(path+".matchExpressions", err.Error())
 	}
 	for i, r := range t.Names {
-		if r.Key != "metadata.name" || r.Operator != clusterparts.OpIn && r.Operator != clusterparts.OpNotIn || len(r.Values) != 1 {
+		if r.Key != "metadata.name" || r.Operator != clusterparts.OpIn && r.Operator != clusterparts.OpNotIn ||
+			len(r.Values) != 1 {
 			c.Add(fmt.Sprintf("%s.matchFields[%d]", path, i), "must be metadata.name, In or NotIn one value")
 		}
 	}

@@ -12,15 +12,17 @@ import (
 
 // Volume is a PersistentVolume.
 type Volume struct {
-	Name     string
-	Class    string
-	Driver   string              // CSI driver; the volume counts against the node resource AttachLimit + Driver; empty: no limit
-	Capacity int64               // bytes
-	Modes    []string            // access modes, such as ReadWriteOnce
-	Nodes    []NodeTerm          // node affinity: one term must match; empty: any node
-	Zones    clusterparts.Labels // zone and region labels that a node must match, unless it has none of them; "__" separates values
-	Claim    string              // namespace/name of the claim that it is bound to; empty: available
-	Labels   clusterparts.Labels // for Claim.Selector
+	Name  string
+	Class string
+	// CSI driver; the volume counts against the node resource AttachLimit + Driver; empty: no limit.
+	Driver   string
+	Capacity int64      // bytes
+	Modes    []string   // access modes, such as ReadWriteOnce
+	Nodes    []NodeTerm // node affinity: one term must match; empty: any node
+	// Zone and region labels that a node must match, unless it has none of them; "__" separates values.
+	Zones  clusterparts.Labels
+	Claim  string              // namespace/name of the claim that it is bound to; empty: available
+	Labels clusterparts.Labels // for Claim.Selector
 }
 
 // Claim is a PersistentVolumeClaim.
@@ -53,8 +55,8 @@ const OncePod = ReadWriteOncePod
 // AttachLimit, followed by a CSI driver's name, is the node resource that limits the driver's attached volumes.
 const AttachLimit = engine.AttachLimitPrefix
 
-// VolumeChoice is the binding chosen for a claim when its first pod is placed. The State assumes the binding as long as a
-// bound pod uses the claim, or until the claim itself names a volume.
+// VolumeChoice is the binding chosen for a claim when its first pod is placed. The State assumes the binding as long as
+// a bound pod uses the claim, or until the claim itself names a volume.
 type VolumeChoice struct {
 	Claim, Node string
 	Volume      string // empty: a volume must be provisioned for the node
@@ -77,35 +79,61 @@ func (s *State) SetVolume(new Volume) error {
 	if new.Claim != "" && ParseRef(new.Claim).Name == "" {
 		c.Addf("spec.claimRef", "%q is not namespace/name", new.Claim)
 	}
-	v := &volumeInfo{Name: new.Name, Class: new.Class, Driver: new.Driver, Capacity: new.Capacity, Modes: slices.Clone(new.Modes),
-		Affinity: c.compileVolumeAffinity("spec.nodeAffinity.required.nodeSelectorTerms", new.Nodes), Claim: new.Claim, Labels: maps.Clone(new.Labels)}
+	v := &volumeInfo{
+		Name:     new.Name,
+		Class:    new.Class,
+		Driver:   new.Driver,
+		Capacity: new.Capacity,
+		Modes:    slices.Clone(new.Modes),
+		Affinity: c.compileVolumeAffinity("spec.nodeAffinity.required.nodeSelectorTerms", new.Nodes),
+		Claim:    new.Claim,
+		Labels:   maps.Clone(new.Labels),
+	}
 	if len(new.Zones) > 0 {
 		v.Zones = map[string][]string{}
 	}
 	for key, zones := range new.Zones {
 		v.Zones[key] = strings.Split(zones, "__")
 	}
-	return s.applyIfValid(c.Err(), &mapMutation[volumeInfo]{s.binder.volumes, new.Key(), v, (*sharedState).claimsAffectedByVolume})
+	return s.applyIfValid(c.Err(), &mapMutation[volumeInfo]{
+		s.binder.volumes, new.Key(), v, (*sharedState).claimsAffectedByVolume,
+	})
 }
 
-// SetClaim adds or replaces a claim. An invalid claim is rejected with joined [*clusterparts.FieldError]. While a State has
-// no claims, it ignores Pod.Claims.
+// SetClaim adds or replaces a claim. An invalid claim is rejected with joined [*clusterparts.FieldError]. While a State
+// has no claims, it ignores Pod.Claims.
 func (s *State) SetClaim(new Claim) error {
 	c := newValidator("PersistentVolumeClaim " + new.Key())
 	c.checkNameSyntax("metadata.namespace", new.Namespace, manifest.DNSLabel)
 	c.checkNameSyntax("metadata.name", new.Name, manifest.DNSSubdomain)
 	c.checkByteSize("spec.resources.requests[storage]", new.Request)
-	v := &claimInfo{Key: new.Key(), Name: new.Name, Class: new.Class, Request: new.Request, Modes: slices.Clone(new.Modes),
-		SinglePod: slices.Contains(new.Modes, ReadWriteOncePod), Volume: new.Volume, Selector: new.Selector}
-	return s.applyIfValid(c.Err(), &mapMutation[claimInfo]{s.binder.claims, new.Key(), v, (*sharedState).claimsAffectedByClaim})
+	v := &claimInfo{
+		Key:       new.Key(),
+		Name:      new.Name,
+		Class:     new.Class,
+		Request:   new.Request,
+		Modes:     slices.Clone(new.Modes),
+		SinglePod: slices.Contains(new.Modes, ReadWriteOncePod),
+		Volume:    new.Volume,
+		Selector:  new.Selector,
+	}
+	return s.applyIfValid(c.Err(), &mapMutation[claimInfo]{
+		s.binder.claims, new.Key(), v, (*sharedState).claimsAffectedByClaim,
+	})
 }
 
 // SetStorageClass adds or replaces a class. An invalid class is rejected with joined [*clusterparts.FieldError].
 func (s *State) SetStorageClass(new StorageClass) error {
 	c := newValidator("StorageClass " + new.Name)
 	c.checkNameSyntax("metadata.name", new.Name, manifest.DNSSubdomain)
-	v := &storageClassInfo{WaitForConsumer: new.Late, Driver: new.Driver, Affinity: c.compileVolumeAffinity("allowedTopologies", new.Nodes)}
-	return s.applyIfValid(c.Err(), &mapMutation[storageClassInfo]{s.binder.classes, new.Key(), v, (*sharedState).claimsAffectedByClass})
+	v := &storageClassInfo{
+		WaitForConsumer: new.Late,
+		Driver:          new.Driver,
+		Affinity:        c.compileVolumeAffinity("allowedTopologies", new.Nodes),
+	}
+	return s.applyIfValid(c.Err(), &mapMutation[storageClassInfo]{
+		s.binder.classes, new.Key(), v, (*sharedState).claimsAffectedByClass,
+	})
 }
 
 func (c *validator) compileVolumeAffinity(path string, terms []NodeTerm) (w volumeAffinity) {
@@ -173,7 +201,8 @@ func (s *sharedState) releaseAssumedVolumes(p *engine.Pod) (back []VolumeChoice)
 	return back
 }
 
-// claimGeneration changes whenever a claim, its volume or its class does. It is part of the spec key of the claim's pods.
+// claimGeneration changes whenever a claim, its volume or its class does. It is part of the spec key of the claim's
+// pods.
 func (s *sharedState) claimGeneration(claim string) int64 {
 	if s.claimGenerations[claim] == 0 {
 		s.lastClaimGeneration++

@@ -41,8 +41,8 @@ type storageClassInfo struct {
 	Affinity        volumeAffinity
 }
 
-// volumeBinder matches claims to volumes, like kube-scheduler's VolumeBinding plugin. Its choices are assumed bindings: they
-// are stored beside the claims and volumes, which belong to the user, and are dropped if the pod cannot be bound.
+// volumeBinder matches claims to volumes, like kube-scheduler's VolumeBinding plugin. Its choices are assumed bindings:
+// they are stored beside the claims and volumes, which belong to the user, and are dropped if the pod cannot be bound.
 type volumeBinder struct {
 	volumes map[string]*volumeInfo // call invalidateIndex after a change
 	claims  map[string]*claimInfo
@@ -64,8 +64,8 @@ func newVolumeBinder() *volumeBinder {
 	}
 }
 
-// volumesByLabel indexes volumes, smallest first, by a label that their nodes must have, so that a node's local volumes are
-// found quickly. The zero key holds the volumes that require no particular label.
+// volumesByLabel indexes volumes, smallest first, by a label that their nodes must have, so that a node's local volumes
+// are found quickly. The zero key holds the volumes that require no particular label.
 type volumesByLabel map[nodeLabel][]*volumeInfo
 
 // invalidateIndex must be called after volumes has changed.
@@ -113,13 +113,18 @@ func (b *volumeBinder) forgetBinding(claim string) (c VolumeChoice, had bool) {
 	return c, had
 }
 
-// findMatchingVolume returns the smallest volume that satisfies a claim on a node, or nil. Pre-bound volumes come first.
-func (b *volumeBinder) findMatchingVolume(c *claimInfo, node string, labels clusterparts.Labels, chosen []VolumeChoice) (best *volumeInfo) {
+// findMatchingVolume returns the smallest volume that satisfies a claim on a node, or nil. Pre-bound volumes come
+// first.
+func (b *volumeBinder) findMatchingVolume(
+	c *claimInfo, node string, labels clusterparts.Labels, chosen []VolumeChoice,
+) (best *volumeInfo) {
 	if b.available == nil {
 		b.indexVolumes()
 	}
 	search := func(l []*volumeInfo) {
-		i, _ := slices.BinarySearchFunc(l, c.Request, func(v *volumeInfo, least int64) int { return cmp.Compare(v.Capacity, least) })
+		i, _ := slices.BinarySearchFunc(l, c.Request, func(v *volumeInfo, least int64) int {
+			return cmp.Compare(v.Capacity, least)
+		})
 		for _, v := range l[i:] {
 			if best != nil && v.compareBySize(best) >= 0 {
 				return
@@ -162,9 +167,11 @@ type podVolumes struct {
 	unbound       []*claimInfo  // WaitForFirstConsumer claims, smallest first
 }
 
-// resolveClaims looks up a pod's claims. limit returns the resource ID of a driver's attach limit. refusal is set if the
-// claims rule out every node.
-func (b *volumeBinder) resolveClaims(namespace string, claims []string, limit func(driver string) int) (n *podVolumes, attachments []engine.Attachment, refusal engine.Refusal) {
+// resolveClaims looks up a pod's claims. limit returns the resource ID of a driver's attach limit. refusal is set if
+// the claims rule out every node.
+func (b *volumeBinder) resolveClaims(
+	namespace string, claims []string, limit func(driver string) int,
+) (n *podVolumes, attachments []engine.Attachment, refusal engine.Refusal) {
 	n = &podVolumes{binder: b}
 	for i, name := range claims {
 		c, a := b.claims[namespace+"/"+name], engine.Attachment{ID: namespace + "/" + name}
@@ -184,7 +191,10 @@ func (b *volumeBinder) resolveClaims(namespace string, claims []string, limit fu
 			if class := b.classes[c.Class]; class != nil {
 				driver = class.Driver
 			}
-			refusal = cmp.Or(refusal, engine.Refusal{Filter: engine.FilterVolume, Detail: "claim " + name + " has no volume yet"})
+			refusal = cmp.Or(refusal, engine.Refusal{
+				Filter: engine.FilterVolume,
+				Detail: "claim " + name + " has no volume yet",
+			})
 		default:
 			n.unbound, driver = append(n.unbound, c), b.classes[c.Class].Driver
 		}
@@ -227,14 +237,15 @@ func (n *podVolumes) checkNodeAccess(node string, labels clusterparts.Labels) en
 	return engine.Refusal{}
 }
 
-// findBindings chooses, for every unbound claim, the smallest matching volume or else dynamic provisioning. A claim with an
-// assumed binding keeps it; if its volume is still to be provisioned, only the node chosen then is feasible. missing names a
-// claim that cannot be satisfied.
+// findBindings chooses, for every unbound claim, the smallest matching volume or else dynamic provisioning. A claim
+// with an assumed binding keeps it; if its volume is still to be provisioned, only the node chosen then is feasible.
+// missing names a claim that cannot be satisfied.
 func (n *podVolumes) findBindings(node string, labels clusterparts.Labels) (all []VolumeChoice, missing string) {
 	for _, c := range n.unbound {
 		if g, assumed := n.binder.assumed[c.Key]; assumed {
 			v := n.binder.volumes[g.Volume]
-			if g.Volume == "" && g.Node != node || g.Volume != "" && (v == nil || !v.Affinity.matchesNode(node, labels)) {
+			if g.Volume == "" && g.Node != node ||
+				g.Volume != "" && (v == nil || !v.Affinity.matchesNode(node, labels)) {
 				return nil, c.Name
 			}
 			continue
@@ -278,7 +289,9 @@ func (w *volumeAffinity) addTerm(labels, names []clusterparts.Requirement) {
 }
 
 func (w *volumeAffinity) matchesNode(node string, labels clusterparts.Labels) bool {
-	return len(w.terms) == 0 || slices.ContainsFunc(w.terms, func(t kube.NodeMatcher) bool { return t.Matches(node, labels) })
+	return len(w.terms) == 0 || slices.ContainsFunc(w.terms, func(t kube.NodeMatcher) bool {
+		return t.Matches(node, labels)
+	})
 }
 
 // indexLabels returns the keys under which the volume is stored in a volumesByLabel.

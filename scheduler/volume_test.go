@@ -8,14 +8,24 @@ import (
 )
 
 func zoneAffinity(z string) []NodeTerm {
-	return []NodeTerm{{Labels: []clusterparts.Requirement{{Key: clusterparts.LabelZone, Operator: clusterparts.OpIn, Values: []string{z}}}}}
+	return []NodeTerm{
+		{
+			Labels: []clusterparts.Requirement{
+				{Key: clusterparts.LabelZone, Operator: clusterparts.OpIn, Values: []string{z}},
+			},
+		},
+	}
 }
 
 // newZonedState makes nodes a0, a1, b0 and b1 in zones a and b, which can attach two volumes of driver d each.
 func newZonedState(t *testing.T) *State {
 	s := newTestState(t)
 	for _, n := range []string{"a0", "a1", "b0", "b1"} {
-		must(t, s.SetNode(Node{Name: n, Allocatable: Resources{"cpu": 10, AttachLimit + "d": 2}, Labels: clusterparts.Labels{clusterparts.LabelZone: n[:1]}}))
+		must(t, s.SetNode(Node{
+			Name:        n,
+			Allocatable: Resources{"cpu": 10, AttachLimit + "d": 2},
+			Labels:      clusterparts.Labels{clusterparts.LabelZone: n[:1]},
+		}))
 	}
 	must(t, s.SetStorageClass(StorageClass{Name: "late", Late: true}))
 	must(t, s.SetStorageClass(StorageClass{Name: "made", Late: true, Driver: "d", Nodes: zoneAffinity("b")}))
@@ -94,7 +104,8 @@ func TestVolumesTogether(t *testing.T) {
 	must(t, s.SetClaim(Claim{Namespace: "d", Name: "x", Class: "late", Request: 1, Volume: "b-1"}))
 	must(t, s.SetClaim(Claim{Namespace: "d", Name: "y", Class: "late", Request: 1, Volume: "b-2"}))
 	must(t, s.SetPod(podWithClaims("p", "x", "y"))) // again: now it has its volumes, and can go nowhere else
-	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 1 || plan.Bind[0].Node[:1] != "b" || len(plan.Volumes) != 0 {
+	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 1 || plan.Bind[0].Node[:1] != "b" ||
+		len(plan.Volumes) != 0 {
 		t.Errorf("%+v", plan)
 	}
 	if plan := try.Plan(nil, PlanOptions{}); len(plan.Bind) != 2 || len(plan.Volumes) != 3 {
@@ -115,7 +126,8 @@ func TestAttachLimits(t *testing.T) {
 		must(t, s.SetPod(podWithClaims(fmt.Sprint("p", i), claim)))
 	}
 	plan := s.Plan(nil, PlanOptions{})
-	if len(plan.Bind) != 6 || plan.Unplaced[PodRef{"d", "p6"}].String() != "0/4 nodes: 2 no more volumes of d, 2 volume v4 is elsewhere" {
+	if len(plan.Bind) != 6 ||
+		plan.Unplaced[PodRef{"d", "p6"}].String() != "0/4 nodes: 2 no more volumes of d, 2 volume v4 is elsewhere" {
 		t.Errorf("%+v", plan)
 	}
 	_, err := s.Commit(plan)
@@ -125,12 +137,14 @@ func TestAttachLimits(t *testing.T) {
 	must(t, s.SetPod(podWithClaims("one", "v8")))
 	must(t, s.SetPod(podWithClaims("two", "v8")))
 	plan = s.Plan([]PodRef{{"d", "one"}, {"d", "two"}}, PlanOptions{})
-	if len(plan.Bind) != 1 || plan.Unplaced[PodRef{"d", "two"}].String() != "0/4 nodes: 4 claim or volume v8 in use by another pod" {
+	if len(plan.Bind) != 1 ||
+		plan.Unplaced[PodRef{"d", "two"}].String() != "0/4 nodes: 4 claim or volume v8 in use by another pod" {
 		t.Errorf("%+v", plan)
 	}
 }
 
-// TestWakeWhenClaimIsBound: a pod that waits for its claim, and has been explained, is woken and placed once the claim has a volume.
+// TestWakeWhenClaimIsBound: a pod that waits for its claim, and has been explained, is woken and placed once the claim
+// has a volume.
 func TestWakeWhenClaimIsBound(t *testing.T) {
 	s, q := newZonedState(t), newTestQueue(t)
 	must(t, s.SetClaim(Claim{Namespace: "d", Name: "other"}))
@@ -195,7 +209,8 @@ func TestUnbindReleasesVolumes(t *testing.T) {
 	s.Unbind(plan.Bind[0])
 	must(t, s.DeleteNode("a0"))
 	must(t, s.DeleteNode("a1"))
-	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 1 || plan.Bind[0].Node != "b0" || plan.Volumes[0].Volume != "vb" {
+	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 1 || plan.Bind[0].Node != "b0" ||
+		plan.Volumes[0].Volume != "vb" {
 		t.Errorf("%+v", plan)
 	}
 }
@@ -243,9 +258,19 @@ func BenchmarkLocalVolumes(b *testing.B) {
 	must(b, s.SetStorageClass(StorageClass{Name: "local", Late: true}))
 	for i := range 5000 {
 		name := fmt.Sprintf("n%04d", i)
-		must(b, s.SetNode(Node{Name: name, Allocatable: Resources{"cpu": 8}, Labels: clusterparts.Labels{clusterparts.LabelHostname: name}}))
+		must(b, s.SetNode(Node{
+			Name:        name,
+			Allocatable: Resources{"cpu": 8},
+			Labels:      clusterparts.Labels{clusterparts.LabelHostname: name},
+		}))
 		must(b, s.SetVolume(Volume{Name: "v-" + name, Class: "local", Capacity: int64(i),
-			Nodes: []NodeTerm{{Labels: []clusterparts.Requirement{{Key: clusterparts.LabelHostname, Operator: clusterparts.OpIn, Values: []string{name}}}}}}))
+			Nodes: []NodeTerm{
+				{
+					Labels: []clusterparts.Requirement{
+						{Key: clusterparts.LabelHostname, Operator: clusterparts.OpIn, Values: []string{name}},
+					},
+				},
+			}}))
 	}
 	must(b, s.SetClaim(Claim{Namespace: "d", Name: "x", Class: "local", Request: 4000}))
 	must(b, s.SetPod(podWithClaims("p", "x")))

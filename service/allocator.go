@@ -11,22 +11,23 @@ import (
 )
 
 // Allocator completes a service before it is stored, as Kubernetes' API server does: it chooses the address families,
-// allocates cluster IPs and node ports, and rejects updates of immutable fields. Its only state is the claims in the pools,
-// whose owners are the services' keys. After a restart, fill the pools from the stored claims, or from [ServiceClaims] of the
-// stored services. Its methods are safe for concurrent use; the store decides between two writes of one service.
+// allocates cluster IPs and node ports, and rejects updates of immutable fields. Its only state is the claims in the
+// pools, whose owners are the services' keys. After a restart, fill the pools from the stored claims, or from
+// [ServiceClaims] of the stored services. Its methods are safe for concurrent use; the store decides between two writes
+// of one service.
 //
-// LoadBalancerIPs is status, which a service's author cannot write: Create clears it, and Update keeps the stored value. To
-// set it, pass the completed service to [LoadBalancers.Assign].
+// LoadBalancerIPs is status, which a service's author cannot write: Create clears it, and Update keeps the stored
+// value. To set it, pass the completed service to [LoadBalancers.Assign].
 type Allocator struct {
-	// ClusterIPs supplies the cluster IPs. Its ranges determine the cluster's families, and the first one the primary family.
-	// Required.
+	// ClusterIPs supplies the cluster IPs. Its ranges determine the cluster's families, and the first one the primary
+	// family. Required.
 	ClusterIPs *Pool
 	// NodePorts supplies node ports and health check node ports. Default: ClusterIPs.
 	NodePorts *Pool
 }
 
-// Allocation is a change of a service that is ready to be stored. Call Commit once it is stored, and Rollback otherwise.
-// Only the first of these calls has an effect, so Rollback can be deferred.
+// Allocation is a change of a service that is ready to be stored. Call Commit once it is stored, and Rollback
+// otherwise. Only the first of these calls has an effect, so Rollback can be deferred.
 //
 // If several allocators share a store, write Service, create the claims in Taken and delete those in Released in one
 // transaction, which must fail if one of Taken exists.
@@ -40,18 +41,18 @@ type Allocation struct {
 	finished sync.Once
 }
 
-// Create completes a new service. The error has a *clusterparts.FieldError that names the field, and also matches ErrTaken,
-// ErrOutside or ErrExhausted if a pool is the cause. After an error nothing is allocated.
+// Create completes a new service. The error has a *clusterparts.FieldError that names the field, and also matches
+// ErrTaken, ErrOutside or ErrExhausted if a pool is the cause. After an error nothing is allocated.
 func (a Allocator) Create(s clusterparts.Service) (*Allocation, error) {
 	return a.allocateService(nil, s)
 }
 
 // Update completes s, a new version of the stored service old. The errors are those of Create.
 //
-// A family policy, cluster IPs and node ports that s omits are kept. Fields that its new type does not allow are cleared if
-// they are unchanged. Cluster IPs, the primary family, the health check node port and the load-balancer class are immutable,
-// but the family policy may add or remove the second family. Decoding a manifest fills in FamilyPolicy; clear it if the
-// manifest omits it and the old one is to stay.
+// A family policy, cluster IPs and node ports that s omits are kept. Fields that its new type does not allow are
+// cleared if they are unchanged. Cluster IPs, the primary family, the health check node port and the load-balancer
+// class are immutable, but the family policy may add or remove the second family. Decoding a manifest fills in
+// FamilyPolicy; clear it if the manifest omits it and the old one is to stay.
 func (a Allocator) Update(old, s clusterparts.Service) (*Allocation, error) {
 	if old.Key() != s.Key() {
 		return nil, rejectField(&s, "metadata.name", "must not change: the stored service is %s", old.Key())
@@ -108,7 +109,11 @@ func (a Allocator) poolFor(c Claim) *Pool {
 // allocateService implements Create, for which old is nil, and Update.
 func (a Allocator) allocateService(old *clusterparts.Service, s clusterparts.Service) (*Allocation, error) {
 	if a.ClusterIPs == nil || a.ClusterIPs.prefixBits != 0 || len(a.ClusterIPs.activeFamilies()) == 0 {
-		return nil, &clusterparts.FieldError{Object: "service.Allocator", Path: "ClusterIPs", Reason: "must be a pool of addresses with a range that is not retired"}
+		return nil, &clusterparts.FieldError{
+			Object: "service.Allocator",
+			Path:   "ClusterIPs",
+			Reason: "must be a pool of addresses with a range that is not retired",
+		}
 	}
 	x := &Allocation{Service: cloneService(s), pools: a}
 	if err := completeSpec(old, &x.Service, a.ClusterIPs.activeFamilies()); err != nil {
@@ -151,8 +156,8 @@ func (x *Allocation) allocateClusterIPs() error {
 	return nil
 }
 
-// claimNamedValue allocates the address or port of c, if it has one. The stored service keeps what it has, even outside the
-// pool's present ranges.
+// claimNamedValue allocates the address or port of c, if it has one. The stored service keeps what it has, even outside
+// the pool's present ranges.
 func (x *Allocation) claimNamedValue(path string, c Claim) error {
 	if c == (Claim{}) {
 		return nil

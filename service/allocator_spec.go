@@ -9,8 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// completeSpec validates s and fills in everything that needs no allocation. old is nil for a new service. cluster lists the
-// cluster's families, the primary one first.
+// completeSpec validates s and fills in everything that needs no allocation. old is nil for a new service. cluster
+// lists the cluster's families, the primary one first.
 func completeSpec(old, s *clusterparts.Service, cluster []clusterparts.Family) error {
 	s.Type = s.EffectiveType()
 	s.LoadBalancerIPs = nil // proxies trust the status, so it must not come from the service's author
@@ -27,7 +27,8 @@ func completeSpec(old, s *clusterparts.Service, cluster []clusterparts.Family) e
 	}
 	inferFamilies(s)
 	// An unrelated update neither adds a family that the cluster has gained nor fails for one that it has lost.
-	if old == nil || len(s.Families) == 0 || s.FamilyPolicy != old.FamilyPolicy || !slices.Equal(s.Families, old.Families) {
+	if old == nil || len(s.Families) == 0 || s.FamilyPolicy != old.FamilyPolicy ||
+		!slices.Equal(s.Families, old.Families) {
 		if err := chooseFamilies(s, cluster); err != nil {
 			return err
 		}
@@ -104,11 +105,13 @@ func inferFamilies(s *clusterparts.Service) {
 func chooseFamilies(s *clusterparts.Service, cluster []clusterparts.Family) error {
 	dualStack := len(cluster) > 1 || isManualHeadless(s)
 	if !dualStack && s.FamilyPolicy == clusterparts.RequireDualStack {
-		return rejectField(s, "spec.ipFamilyPolicy", "must not be RequireDualStack: the cluster has only %s", cluster[0])
+		return rejectField(s, "spec.ipFamilyPolicy", "must not be RequireDualStack: the cluster has only %s",
+			cluster[0])
 	}
 	for i, f := range s.Families {
 		if !dualStack && f != cluster[0] {
-			return rejectField(s, fmt.Sprintf("spec.ipFamilies[%d]", i), "is %s, but the cluster has only %s", f, cluster[0])
+			return rejectField(s, fmt.Sprintf("spec.ipFamilies[%d]", i), "is %s, but the cluster has only %s",
+				f, cluster[0])
 		}
 	}
 	if len(s.Families) == 0 {
@@ -120,8 +123,8 @@ func chooseFamilies(s *clusterparts.Service, cluster []clusterparts.Family) erro
 	return nil
 }
 
-// dropFieldsOfFormerType clears the fields that s no longer allows, so that a client can read a service, change only its type
-// and write it back. A field that the client has also changed is left for Validate to reject.
+// dropFieldsOfFormerType clears the fields that s no longer allows, so that a client can read a service, change only
+// its type and write it back. A field that the client has also changed is left for Validate to reject.
 func dropFieldsOfFormerType(old, s *clusterparts.Service) {
 	if !needsClusterIP(s) {
 		clearUnchanged(old.Headless, &s.Headless)
@@ -162,7 +165,8 @@ func truncateUnchanged[T comparable](old []T, field *[]T, length int) {
 	}
 }
 
-// inheritNodePorts keeps the node ports that s omits, by the names of its ports, unless s has moved them to other ports.
+// inheritNodePorts keeps the node ports that s omits, by the names of its ports, unless s has moved them to other
+// ports.
 func inheritNodePorts(old, s *clusterparts.Service) {
 	if needsHealthCheck(s) {
 		s.HealthCheckNodePort = cmp.Or(s.HealthCheckNodePort, old.HealthCheckNodePort)
@@ -208,11 +212,12 @@ func inheritClusterIPs(old, s *clusterparts.Service) error {
 // namesOnlyPrimaryIP reports whether s is like a manifest with the stored clusterIP and without clusterIPs, which says
 // nothing about the second family.
 func namesOnlyPrimaryIP(old, s *clusterparts.Service) bool {
-	return len(old.VIPs) > 1 && slices.Equal(s.VIPs, old.VIPs[:1]) && (len(s.Families) == 0 || slices.Equal(s.Families, old.Families[:1]))
+	return len(old.VIPs) > 1 && slices.Equal(s.VIPs, old.VIPs[:1]) &&
+		(len(s.Families) == 0 || slices.Equal(s.Families, old.Families[:1]))
 }
 
-// checkImmutableFields need not check the families: Validate ties them to the cluster IPs, and a headless service may change
-// them.
+// checkImmutableFields need not check the families: Validate ties them to the cluster IPs, and a headless service may
+// change them.
 func checkImmutableFields(old, s *clusterparts.Service) error {
 	errs := validation.FieldErrors{Object: "Service " + s.Key()}
 	if needsClusterIP(old) && old.Headless != s.Headless {

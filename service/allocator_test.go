@@ -22,7 +22,8 @@ func newTestAllocator(t *testing.T, families int) Allocator {
 
 func decodeService(t *testing.T, name, annotations, spec string) (s clusterparts.Service) {
 	t.Helper()
-	must(t, json.Unmarshal(fmt.Appendf(nil, `{"metadata":{"name":%q,"annotations":{%s}},"spec":{%s}}`, name, annotations, spec), &s))
+	must(t, json.Unmarshal(fmt.Appendf(nil, `{"metadata":{"name":%q,"annotations":{%s}},"spec":{%s}}`, name,
+		annotations, spec), &s))
 	return s
 }
 
@@ -33,8 +34,8 @@ func rejectedPath(err error) string {
 	return fmt.Sprint(err)
 }
 
-// commitAndDescribe returns the families and the numbers of claims taken and released, or the rejected field. The pool must
-// then hold exactly the claims of the stored service.
+// commitAndDescribe returns the families and the numbers of claims taken and released, or the rejected field. The pool
+// must then hold exactly the claims of the stored service.
 func commitAndDescribe(t *testing.T, a Allocator, stored clusterparts.Service, x *Allocation, err error) string {
 	t.Helper()
 	outcome := rejectedPath(err)

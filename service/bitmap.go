@@ -2,8 +2,8 @@ package service
 
 import "math/bits"
 
-// bitmap is a hierarchical bit set that finds the next clear bit in a few steps. Each level has one bit for each word of the
-// level below, which is set if that word is full.
+// bitmap is a hierarchical bit set that finds the next clear bit in a few steps. Each level has one bit for each word
+// of the level below, which is set if that word is full.
 type bitmap struct {
 	size   uint64
 	used   uint64

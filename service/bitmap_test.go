@@ -36,7 +36,8 @@ func TestBitmapAgainstMap(t *testing.T) {
 			}
 			has := want < to && want < size
 			if got, found := b.nextFree(from, to); has != found || has && got != want {
-				t.Fatalf("seed %d, size %d: from %d to %d: %d %v, want %d %v", seed, size, from, to, got, found, want, has)
+				t.Fatalf("seed %d, size %d: from %d to %d: %d %v, want %d %v",
+					seed, size, from, to, got, found, want, has)
 			}
 		}
 		if b.used != uint64(len(m)) {

@@ -18,17 +18,17 @@ type Claim struct {
 	Prefix netip.Prefix `json:"prefix,omitzero"`
 	Port   uint16       `json:"port,omitzero"`
 
-	// Version is the version of the stored format; 0 means 1, the only one so far. Leave it unset. A pool rejects a claim
-	// of a version that it does not know, such as one that a later release wrote.
+	// Version is the version of the stored format; 0 means 1, the only one so far. Leave it unset. A pool rejects a
+	// claim of a version that it does not know, such as one that a later release wrote.
 	Version int `json:"version,omitzero"`
 }
 
 // claimVersion is the newest format of a Claim that this release reads. testdata/claims-v1 says how to change it.
 const claimVersion = 1
 
-// Key identifies what is claimed: "10.0.0.1", "10.0.1.0/24" or "30080". A store that creates each claim under its key, only
-// if the key is absent, never has two claims to the same value. If all its pools have the same PrefixBits, it has no
-// overlapping claims either.
+// Key identifies what is claimed: "10.0.0.1", "10.0.1.0/24" or "30080". A store that creates each claim under its key,
+// only if the key is absent, never has two claims to the same value. If all its pools have the same PrefixBits, it has
+// no overlapping claims either.
 func (c Claim) Key() string {
 	switch {
 	case c.Addr.IsValid():
@@ -53,7 +53,8 @@ func (c Claim) checkFields() error {
 	n := boolToInt(c.Addr.IsValid()) + boolToInt(c.Prefix.IsValid()) + boolToInt(c.Port != 0)
 	switch {
 	case c.Version < 0 || c.Version > claimVersion:
-		return bad("version", fmt.Sprintf("unknown format version %d; this release reads version %d", c.Version, claimVersion))
+		return bad("version", fmt.Sprintf("unknown format version %d; this release reads version %d",
+			c.Version, claimVersion))
 	case n != 1:
 		return bad("", "must name exactly one address, prefix or port")
 	case c.Addr.Is4In6() || c.Addr.Zone() != "":
@@ -100,5 +101,6 @@ func (c Claim) firstAddr() netip.Addr {
 }
 
 func compareClaims(a, b Claim) int {
-	return cmp.Or(cmp.Compare(a.Owner, b.Owner), a.Addr.Compare(b.Addr), a.Prefix.Compare(b.Prefix), cmp.Compare(a.Port, b.Port))
+	return cmp.Or(cmp.Compare(a.Owner, b.Owner), a.Addr.Compare(b.Addr), a.Prefix.Compare(b.Prefix),
+		cmp.Compare(a.Port, b.Port))
 }

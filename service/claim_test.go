@@ -29,10 +29,19 @@ func TestReleasedClaimsRestore(t *testing.T) {
 		owners map[string]string // by key
 	}{
 		"addresses": {
-			PoolConfig{Prefixes: parsePrefixes("10.96.0.0/16", "fd96::/64"), Retired: parsePrefixes("10.95.0.0/24"), Ports: [2]uint16{30000, 32767}},
+			PoolConfig{
+				Prefixes: parsePrefixes("10.96.0.0/16", "fd96::/64"),
+				Retired:  parsePrefixes("10.95.0.0/24"),
+				Ports:    [2]uint16{30000, 32767},
+			},
 			map[string]string{
-				"fd96::ffff:ffff:ffff:ffff": `"committed" <é>`, "10.96.0.10": "kube-system/dns", "10.95.0.7": "shop/retired",
-				"10.96.153.142": "shop/web", "fd96::16d0:78c:4a60:5440": "shop/web", "32004": "shop/web", "30000": "shop/web",
+				"fd96::ffff:ffff:ffff:ffff": `"committed" <é>`,
+				"10.96.0.10":                "kube-system/dns",
+				"10.95.0.7":                 "shop/retired",
+				"10.96.153.142":             "shop/web",
+				"fd96::16d0:78c:4a60:5440":  "shop/web",
+				"32004":                     "shop/web",
+				"30000":                     "shop/web",
 			},
 		},
 		"ports": {PoolConfig{Ports: [2]uint16{1, 65535}}, map[string]string{"39259": "any", "1": "first", "65535": "last"}},
@@ -71,7 +80,8 @@ func TestReleasedClaimsRestore(t *testing.T) {
 						t.Errorf("%s: %v, want it held by %q", claim.Key(), err, c.owners[claim.Key()])
 					}
 				}
-				if written, err := json.Marshal(p.Snapshot()); err != nil || string(written) != strings.TrimSpace(string(stored)) {
+				written, err := json.Marshal(p.Snapshot())
+				if err != nil || string(written) != strings.TrimSpace(string(stored)) {
 					t.Errorf("written back as %s, %v; want %s", written, err, stored)
 				}
 			}
@@ -88,11 +98,18 @@ func TestUnknownClaimVersionIsRejected(t *testing.T) {
 	must(t, p.Restore([]Claim{decode(1, `"owner":"a","addr":"10.0.0.1"`)}))
 	before := p.Snapshot()
 	for _, c := range []Claim{
-		decode(2, `"owner":"b","addr":"10.0.0.2"`), decode(-1, `"owner":"b","addr":"10.0.0.2"`), decode(73, `"holders":["b"]`),
+		decode(2, `"owner":"b","addr":"10.0.0.2"`),
+		decode(-1, `"owner":"b","addr":"10.0.0.2"`),
+		decode(73, `"holders":["b"]`),
 	} {
-		for call, err := range map[string]error{"Restore": p.Restore([]Claim{c}), "SetClaim": p.SetClaim(c), "TakeClaim": p.TakeClaim(c)} {
+		for call, err := range map[string]error{
+			"Restore":   p.Restore([]Claim{c}),
+			"SetClaim":  p.SetClaim(c),
+			"TakeClaim": p.TakeClaim(c),
+		} {
 			var field *clusterparts.FieldError
-			if !errors.As(err, &field) || !strings.Contains(field.Reason, fmt.Sprint("unknown format version ", c.Version)) {
+			if !errors.As(err, &field) ||
+				!strings.Contains(field.Reason, fmt.Sprint("unknown format version ", c.Version)) {
 				t.Errorf("%s of version %d: %v", call, c.Version, err)
 			}
 		}

@@ -14,10 +14,12 @@ import (
 	"github.com/clusterparts/clusterparts/service"
 )
 
-// assign allocates an address that is unique among all pools over the store, by writing the pool's proposal only if its key
-// is absent. If another pool was first, it frees the proposal and retries; the pool learns of the other claim by following
-// the store.
-func assign(ctx context.Context, claims *table.Table[service.Claim], pool *service.Pool, owner string) (netip.Addr, error) {
+// assign allocates an address that is unique among all pools over the store, by writing the pool's proposal only if its
+// key is absent. If another pool was first, it frees the proposal and retries; the pool learns of the other claim by
+// following the store.
+func assign(
+	ctx context.Context, claims *table.Table[service.Claim], pool *service.Pool, owner string,
+) (netip.Addr, error) {
 	for {
 		addr, err := pool.Take(owner)
 		if err != nil {
@@ -65,12 +67,15 @@ func ExamplePool_store() {
 	var mu sync.Mutex
 	has := map[netip.Addr]string{}
 	for node := range 2 {
-		pool, err := service.NewPool(service.PoolConfig{Prefixes: []netip.Prefix{netip.MustParsePrefix("10.96.0.0/28")}})
+		pool, err := service.NewPool(service.PoolConfig{
+			Prefixes: []netip.Prefix{netip.MustParsePrefix("10.96.0.0/28")},
+		})
 		if err != nil {
 			panic(err)
 		}
 		follow.Go(func() {
-			if err := clusterparts.Follow(ctx, nil, clusterparts.In(claims.Watch, pool.SetClaim, pool.DeleteClaim)); err != nil {
+			err := clusterparts.Follow(ctx, nil, clusterparts.In(claims.Watch, pool.SetClaim, pool.DeleteClaim))
+			if err != nil {
 				panic(err)
 			}
 		})

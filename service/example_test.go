@@ -97,7 +97,11 @@ func ExampleLoadBalancers() {
 	}
 	web, err := balancers.Assign(web)
 	fmt.Println(web.LoadBalancerIPs, err)
-	api, err := balancers.Assign(clusterparts.Service{Namespace: "shop", Name: "api", Type: clusterparts.TypeLoadBalancer})
+	api, err := balancers.Assign(clusterparts.Service{
+		Namespace: "shop",
+		Name:      "api",
+		Type:      clusterparts.TypeLoadBalancer,
+	})
 	fmt.Println(api.LoadBalancerIPs, err)
 	// Output:
 	// [203.0.113.2] <nil>
@@ -105,12 +109,20 @@ func ExampleLoadBalancers() {
 }
 
 func ExampleAllocator() {
-	pool, err := service.NewPool(service.PoolConfig{Prefixes: []netip.Prefix{netip.MustParsePrefix("10.96.0.1/32")}, Ports: [2]uint16{30080, 30080}})
+	pool, err := service.NewPool(service.PoolConfig{
+		Prefixes: []netip.Prefix{netip.MustParsePrefix("10.96.0.1/32")},
+		Ports:    [2]uint16{30080, 30080},
+	})
 	if err != nil {
 		panic(err)
 	}
 	allocator := service.Allocator{ClusterIPs: pool}
-	web := clusterparts.Service{Namespace: "shop", Name: "web", Type: clusterparts.TypeNodePort, Ports: []clusterparts.ServicePort{{Port: 80}}}
+	web := clusterparts.Service{
+		Namespace: "shop",
+		Name:      "web",
+		Type:      clusterparts.TypeNodePort,
+		Ports:     []clusterparts.ServicePort{{Port: 80}},
+	}
 	created, err := allocator.Create(web)
 	if err != nil {
 		panic(err)

@@ -14,14 +14,18 @@ import (
 )
 
 // HostRoutes lists the destinations of this host's routes and the networks of its interfaces, for PoolConfig.Others: an
-// address allocated there would shadow a real one. It omits default routes and loopback, link-local and multicast ranges. It
-// is the only function of the package that does I/O. On systems other than Linux the error is errors.ErrUnsupported.
+// address allocated there would shadow a real one. It omits default routes and loopback, link-local and multicast
+// ranges. It is the only function of the package that does I/O. On systems other than Linux the error is
+// errors.ErrUnsupported.
 func HostRoutes() ([]Range, error) {
 	if runtime.GOOS != "linux" {
 		return nil, fmt.Errorf("service: listing the host's routes: %w", errors.ErrUnsupported)
 	}
 	var all []Range
-	for file, parse := range map[string]func(string) (netip.Prefix, string, bool){"/proc/net/route": parseIPv4Route, "/proc/net/ipv6_route": parseIPv6Route} {
+	for file, parse := range map[string]func(string) (netip.Prefix, string, bool){
+		"/proc/net/route":      parseIPv4Route,
+		"/proc/net/ipv6_route": parseIPv6Route,
+	} {
 		text, err := os.ReadFile(file)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) { // a kernel may have one family only
 			return nil, fmt.Errorf("service: listing the host's routes: %w", err)
@@ -56,8 +60,8 @@ func isReservedRoute(p netip.Prefix) bool {
 	return p.Bits() > 0 && !a.IsLoopback() && !a.IsLinkLocalUnicast() && !a.IsMulticast()
 }
 
-// parseIPv4Route parses a line of /proc/net/route: interface, destination, gateway, flags, three counters, mask. Addresses
-// are in host byte order.
+// parseIPv4Route parses a line of /proc/net/route: interface, destination, gateway, flags, three counters, mask.
+// Addresses are in host byte order.
 func parseIPv4Route(line string) (p netip.Prefix, dev string, ok bool) {
 	f := strings.Fields(line)
 	if len(f) < 8 {

@@ -30,16 +30,18 @@ type kubeWorld struct {
 		Set    []json.RawMessage
 		Delete string
 		Slices map[string]map[string][]string // by service, then by address type, ports and labels
-		Uses   map[string][]string            // by node, service, port and address type: to the VIP, from outside, from inside
+		// By node, service, port and address type: to the VIP, from outside, from inside.
+		Uses map[string][]string
 	}
 }
 
-// TestAsKube takes 500 random worlds through their changes, and compares after each with what k8s.io/endpointslice v0.37.0 and
-// kube-proxy of Kubernetes 1.37.0 made of them:
+// TestAsKube takes 500 random worlds through their changes, and compares after each with what k8s.io/endpointslice
+// v0.37.0 and kube-proxy of Kubernetes 1.37.0 made of them:
 //
 //	bench/peers/build kube && bench/.peers/kube worlds 500 1 | gzip -9n >service/testdata/kube-1.37.0.jsonl.gz
 //
-// The nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names. The package's comment says where we differ.
+// The nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names. The package's comment says where we
+// differ.
 func TestAsKube(t *testing.T) {
 	worlds, services, uses, wrong := 0, 0, 0, 0
 	var ours, theirs float64
@@ -92,7 +94,8 @@ func TestAsKube(t *testing.T) {
 			for at, want := range s.Uses {
 				uses++
 				f := strings.Fields(at)
-				if got := use(all[f[1]], f[2], f[3] == "IPv6", f[0], zones[f[0]])[:len(want)]; !slices.Equal(got, want) {
+				got := use(all[f[1]], f[2], f[3] == "IPv6", f[0], zones[f[0]])[:len(want)]
+				if !slices.Equal(got, want) {
 					fail(i, "%s: %q, in Kubernetes %q", at, got, want)
 				}
 			}
@@ -192,7 +195,8 @@ func groups(s clusterparts.Service) map[string][]string {
 		}
 		var ports []string
 		for _, p := range sl.Ports {
-			ports = append(ports, strings.TrimSpace(fmt.Sprintf("%s %s %d %s", p.Name, p.Protocol, p.Port, p.AppProtocol)))
+			ports = append(ports, strings.TrimSpace(fmt.Sprintf("%s %s %d %s",
+				p.Name, p.Protocol, p.Port, p.AppProtocol)))
 		}
 		slices.Sort(ports)
 		group += strings.Join(ports, ", ")
@@ -231,8 +235,8 @@ func text(e *clusterparts.Endpoint) string {
 	return strings.Join(t, ", ")
 }
 
-// withoutEmpty leaves out groups without endpoints beside others of their address type: Kubernetes keeps a placeholder that was
-// there before the others, where a pod has none of the service's ports.
+// withoutEmpty leaves out groups without endpoints beside others of their address type: Kubernetes keeps a placeholder
+// that was there before the others, where a pod has none of the service's ports.
 func withoutEmpty(all map[string][]string) map[string][]string {
 	left := map[string][]string{}
 	for group, endpoints := range all {

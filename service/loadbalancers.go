@@ -12,34 +12,36 @@ import (
 )
 
 // LoadBalancers assigns addresses to services of type LoadBalancer, each from the pool of its class. It records them as
-// claims of [LoadBalancerOwner], so the pools should not be used for anything else. Its methods are safe for concurrent use.
+// claims of [LoadBalancerOwner], so the pools should not be used for anything else. Its methods are safe for concurrent
+// use.
 type LoadBalancers struct {
-	// Pools has a pool for each Service.LoadBalancerClass that is managed here; "" is the default class. It must not change
-	// while in use. Required.
+	// Pools has a pool for each Service.LoadBalancerClass that is managed here; "" is the default class. It must not
+	// change while in use. Required.
 	Pools map[string]*Pool
 
-	// NamedPools are used only for services that ask for them, by [AnnotationAddressPool] or by one of their addresses. A pool
-	// may be in both maps. It must not change while in use. Default: none.
+	// NamedPools are used only for services that ask for them, by [AnnotationAddressPool] or by one of their addresses.
+	// A pool may be in both maps. It must not change while in use. Default: none.
 	NamedPools map[string]*Pool
 
 	mu      sync.Mutex
 	sharing map[*Pool]*sharedPool
 }
 
-// Assign returns s with its LoadBalancerIPs set: one address for each family of the service or, with PreferDualStack, for
-// each family that the pool can still supply.
+// Assign returns s with its LoadBalancerIPs set: one address for each family of the service or, with PreferDualStack,
+// for each family that the pool can still supply.
 //
-// Addresses that s already has are treated as a request. Assignments are therefore stable, also across a restart if services
-// that have addresses are assigned first, and a different address replaces the old one. A service whose type or class has
-// changed releases its addresses. A service of a class that is not in Pools is returned unchanged.
+// Addresses that s already has are treated as a request. Assignments are therefore stable, also across a restart if
+// services that have addresses are assigned first, and a different address replaces the old one. A service whose type
+// or class has changed releases its addresses. A service of a class that is not in Pools is returned unchanged.
 //
-// RequestedLoadBalancerIP or [AnnotationLoadBalancerIPs] takes precedence over the addresses that s has. Services with the
-// same [AnnotationAllowSharedIP] share an address if their ports differ, and their ExternalPolicy is Cluster, or is Local
-// with the same selector and namespace. The last of them releases it, so after a restart assign all before deleting any.
+// RequestedLoadBalancerIP or [AnnotationLoadBalancerIPs] takes precedence over the addresses that s has. Services with
+// the same [AnnotationAllowSharedIP] share an address if their ports differ, and their ExternalPolicy is Cluster, or is
+// Local with the same selector and namespace. The last of them releases it, so after a restart assign all before
+// deleting any.
 //
-// The errors are those of [Pool.TakeAddr] and [Pool.TakeFamily]. If a requested address or pool is the cause, they also have
-// a *clusterparts.FieldError that names the field. After an error the service keeps the addresses that it had from this
-// class.
+// The errors are those of [Pool.TakeAddr] and [Pool.TakeFamily]. If a requested address or pool is the cause, they also
+// have a *clusterparts.FieldError that names the field. After an error the service keeps the addresses that it had from
+// this class.
 func (b *LoadBalancers) Assign(s clusterparts.Service) (clusterparts.Service, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -58,7 +60,8 @@ func (b *LoadBalancers) Assign(s clusterparts.Service) (clusterparts.Service, er
 	}
 	got, err := b.assignRequested(&s, usable)
 	if err != nil {
-		got, err = b.keepPresentAddrs(&s, usable), fmt.Errorf("service: load-balancer addresses of class %q for %s: %w", s.LoadBalancerClass, s.Key(), err)
+		got = b.keepPresentAddrs(&s, usable)
+		err = fmt.Errorf("service: load-balancer addresses of class %q for %s: %w", s.LoadBalancerClass, s.Key(), err)
 	}
 	s.LoadBalancerIPs = got
 	return s, err
@@ -120,8 +123,8 @@ func (b *LoadBalancers) assignRequested(s *clusterparts.Service, usable []*Pool)
 	return got, nil
 }
 
-// keepPresentAddrs returns the addresses that s keeps after a failed request. If the pools know none, as after a restart, it
-// claims those in LoadBalancerIPs, which clients are using.
+// keepPresentAddrs returns the addresses that s keeps after a failed request. If the pools know none, as after a
+// restart, it claims those in LoadBalancerIPs, which clients are using.
 func (b *LoadBalancers) keepPresentAddrs(s *clusterparts.Service, usable []*Pool) (kept []netip.Addr) {
 	for _, p := range usable {
 		if had := b.withSharing(p).addrsOf(s.Key()); len(had) > 0 {
@@ -138,14 +141,18 @@ func (b *LoadBalancers) keepPresentAddrs(s *clusterparts.Service, usable []*Pool
 	return kept
 }
 
-func (b *LoadBalancers) allocateAddrs(pool *sharedPool, s *clusterparts.Service, request addrRequest) (got []netip.Addr, err error) {
+func (b *LoadBalancers) allocateAddrs(
+	pool *sharedPool, s *clusterparts.Service, request addrRequest,
+) (got []netip.Addr, err error) {
 	want, required := pool.familiesFor(s, request.addrs)
 	for _, a := range request.addrs {
 		if !slices.Contains(want, a.Is6()) {
 			return nil, rejectField(s, request.path, "%v is not of a family of the service", a)
 		}
 	}
-	present := slices.DeleteFunc(slices.Clone(s.LoadBalancerIPs), func(a netip.Addr) bool { return b.belongsToOtherPool(pool.Pool, a) })
+	present := slices.DeleteFunc(slices.Clone(s.LoadBalancerIPs), func(a netip.Addr) bool {
+		return b.belongsToOtherPool(pool.Pool, a)
+	})
 	for i, ipv6 := range want {
 		a := firstOfFamily(slices.Concat(request.addrs, present), ipv6)
 		asked := a.IsValid()
@@ -166,9 +173,12 @@ func (b *LoadBalancers) allocateAddrs(pool *sharedPool, s *clusterparts.Service,
 	return got, nil
 }
 
-// belongsToOtherPool reports whether an address is from another pool, as happens when a service changes its class or pool.
+// belongsToOtherPool reports whether an address is from another pool, as happens when a service changes its class or
+// pool.
 func (b *LoadBalancers) belongsToOtherPool(pool *Pool, a netip.Addr) bool {
-	return pool.rangeOf(a) == nil && slices.ContainsFunc(b.allPools(), func(p *Pool) bool { return p.rangeOf(a) != nil })
+	return pool.rangeOf(a) == nil && slices.ContainsFunc(b.allPools(), func(p *Pool) bool {
+		return p.rangeOf(a) != nil
+	})
 }
 
 // familiesFor returns the families that a service wants addresses of (true is IPv6), and how many of them it requires.

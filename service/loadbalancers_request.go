@@ -15,7 +15,8 @@ const (
 	AnnotationAllowSharedIP   = "metallb.io/allow-shared-ip" // services with the same value may share an address
 )
 
-// lookUpAnnotation returns the value and the field path of one of MetalLB's annotations. The present name has precedence.
+// lookUpAnnotation returns the value and the field path of one of MetalLB's annotations. The present name has
+// precedence.
 func lookUpAnnotation(s *clusterparts.Service, key string) (value, path string) {
 	if _, has := s.Annotations[key]; !has {
 		key = strings.Replace(key, "metallb.io/", "metallb.universe.tf/", 1)
@@ -62,8 +63,8 @@ func firstOfFamily(addrs []netip.Addr, ipv6 bool) netip.Addr {
 	return netip.Addr{}
 }
 
-// choosePool returns the pool that s names, or else that of its first requested or present address. usable lists the pools
-// that s may use, starting with that of its class.
+// choosePool returns the pool that s names, or else that of its first requested or present address. usable lists the
+// pools that s may use, starting with that of its class.
 func (b *LoadBalancers) choosePool(s *clusterparts.Service, usable []*Pool, r addrRequest) (*Pool, error) {
 	name, path := lookUpAnnotation(s, AnnotationAddressPool)
 	if name == "" {
@@ -77,5 +78,7 @@ func (b *LoadBalancers) choosePool(s *clusterparts.Service, usable []*Pool, r ad
 
 // poolContaining returns the pool that contains the first of addrs, or else the first pool.
 func poolContaining(pools []*Pool, addrs []netip.Addr) *Pool {
-	return pools[max(0, slices.IndexFunc(pools, func(p *Pool) bool { return len(addrs) > 0 && p.rangeOf(addrs[0]) != nil }))]
+	return pools[max(0, slices.IndexFunc(pools, func(p *Pool) bool {
+		return len(addrs) > 0 && p.rangeOf(addrs[0]) != nil
+	}))]
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// LoadBalancerOwner returns the owner of the claims to a service's load-balancer addresses, as [Pool.Repair] needs it: the
-// service's key, or "shared:" followed by the value of its [AnnotationAllowSharedIP].
+// LoadBalancerOwner returns the owner of the claims to a service's load-balancer addresses, as [Pool.Repair] needs it:
+// the service's key, or "shared:" followed by the value of its [AnnotationAllowSharedIP].
 func LoadBalancerOwner(s clusterparts.Service) string {
 	if key, _ := lookUpAnnotation(&s, AnnotationAllowSharedIP); key != "" {
 		return "shared:" + key
@@ -19,8 +19,8 @@ func LoadBalancerOwner(s clusterparts.Service) string {
 	return s.Key()
 }
 
-// sharedPool is a pool with the users of its shared addresses. A new address is claimed under the service's key, and passes
-// to the shared owner in commitAddrs, so that a failed assignment leaves the other users' claims alone.
+// sharedPool is a pool with the users of its shared addresses. A new address is claimed under the service's key, and
+// passes to the shared owner in commitAddrs, so that a failed assignment leaves the other users' claims alone.
 type sharedPool struct {
 	*Pool
 	users  map[netip.Addr]map[string]*clusterparts.Service // by service key
@@ -67,7 +67,9 @@ func (p *sharedPool) takeOrShareFamily(s *clusterparts.Service, ipv6 bool) (neti
 // sharingConflict says why two services cannot share an address, or returns "".
 func sharingConflict(a, b *clusterparts.Service) string {
 	for _, p := range a.Ports {
-		if slices.ContainsFunc(b.Ports, func(q clusterparts.ServicePort) bool { return q.Port == p.Port && protocolOf(q) == protocolOf(p) }) {
+		if slices.ContainsFunc(b.Ports, func(q clusterparts.ServicePort) bool {
+			return q.Port == p.Port && protocolOf(q) == protocolOf(p)
+		}) {
 			return fmt.Sprintf("both use %s port %d", protocolOf(p), p.Port)
 		}
 	}

@@ -30,7 +30,10 @@ func newTestBalancers(t *testing.T, pools map[string][]string) *LoadBalancers {
 }
 
 func TestLoadBalancers(t *testing.T) {
-	b := newTestBalancers(t, map[string][]string{"": {"192.0.2.0/24", "2001:db8::/64"}, "example.com/inside": {"10.9.0.0/30"}})
+	b := newTestBalancers(t, map[string][]string{
+		"":                   {"192.0.2.0/24", "2001:db8::/64"},
+		"example.com/inside": {"10.9.0.0/30"},
+	})
 	const inside, foreign = "example.com/inside", "example.com/foreign"
 	is := func(s clusterparts.Service, want ...string) bool { // addresses, or prefixes for any of theirs
 		return slices.EqualFunc(s.LoadBalancerIPs, want, func(a netip.Addr, want string) bool {
@@ -70,7 +73,8 @@ func TestLoadBalancers(t *testing.T) {
 	step("first", func(s *clusterparts.Service) { *s = web }, "192.0.2.0/24")
 	step("another address", func(s *clusterparts.Service) { ask(s, "192.0.2.7") }, "192.0.2.7")
 	step("the result was not kept", func(s *clusterparts.Service) { ask(s) }, "192.0.2.7")
-	step("dual stack", func(s *clusterparts.Service) { s.FamilyPolicy = clusterparts.RequireDualStack }, "192.0.2.7", "2001:db8::/64")
+	step("dual stack", func(s *clusterparts.Service) { s.FamilyPolicy = clusterparts.RequireDualStack }, "192.0.2.7",
+		"2001:db8::/64")
 	step("IPv6 first", func(s *clusterparts.Service) {
 		s.Families = []clusterparts.Family{clusterparts.IPv6, clusterparts.IPv4}
 		ask(s, "2001:db8::7")
@@ -82,7 +86,9 @@ func TestLoadBalancers(t *testing.T) {
 	step("another class, which has IPv4 only", func(s *clusterparts.Service) {
 		s.LoadBalancerClass, s.FamilyPolicy = inside, clusterparts.PreferDualStack
 	}, "10.9.0.0/30")
-	step("no load balancer", func(s *clusterparts.Service) { s.Type, s.LoadBalancerClass = clusterparts.TypeClusterIP, "" })
+	step("no load balancer", func(s *clusterparts.Service) {
+		s.Type, s.LoadBalancerClass = clusterparts.TypeClusterIP, ""
+	})
 	step("a class that is not ours", func(s *clusterparts.Service) {
 		s.Type, s.LoadBalancerClass = clusterparts.TypeLoadBalancer, foreign
 		ask(s, "192.0.2.9")
@@ -109,13 +115,16 @@ func TestLoadBalancers(t *testing.T) {
 	}{{"192.0.2.7", ErrTaken}, {"198.51.100.1", ErrOutside}} {
 		s := have
 		ask(&s, c.ask)
-		if got, err := b.Assign(s); !errors.Is(err, c.want) || !slices.Equal(got.LoadBalancerIPs, have.LoadBalancerIPs) {
-			t.Errorf("%s: %v, %v, want %v and what it had: %v", c.ask, got.LoadBalancerIPs, err, c.want, have.LoadBalancerIPs)
+		got, err := b.Assign(s)
+		if !errors.Is(err, c.want) || !slices.Equal(got.LoadBalancerIPs, have.LoadBalancerIPs) {
+			t.Errorf("%s: %v, %v, want %v and what it had: %v",
+				c.ask, got.LoadBalancerIPs, err, c.want, have.LoadBalancerIPs)
 		}
 	}
 	need := web
 	need.Name, need.LoadBalancerClass, need.FamilyPolicy = "need", inside, clusterparts.RequireDualStack
-	if got, err := b.Assign(need); !errors.Is(err, ErrOutside) || len(got.LoadBalancerIPs) > 0 || b.Pools[inside].Stats().Addrs != 0 {
+	if got, err := b.Assign(need); !errors.Is(err, ErrOutside) || len(got.LoadBalancerIPs) > 0 ||
+		b.Pools[inside].Stats().Addrs != 0 {
 		t.Errorf("both families of a pool with one: %v, %v", got.LoadBalancerIPs, err)
 	}
 	for _, key := range []string{"default/web", "default/other", "default/web"} {
@@ -152,7 +161,9 @@ func checkRandomAssignments(t *testing.T, rng *rand.Rand) {
 		}
 		s.Type = clusterparts.TypeLoadBalancer
 		s.LoadBalancerClass = []string{"", "", "x"}[rng.IntN(3)]
-		s.FamilyPolicy = []clusterparts.FamilyPolicy{"", clusterparts.PreferDualStack, clusterparts.RequireDualStack}[rng.IntN(3)]
+		s.FamilyPolicy = []clusterparts.FamilyPolicy{
+			"", clusterparts.PreferDualStack, clusterparts.RequireDualStack,
+		}[rng.IntN(3)]
 		have[s.Key()], _ = b.Assign(s)
 
 		owner := map[netip.Addr]string{}
@@ -180,7 +191,8 @@ func checkRandomAssignments(t *testing.T, rng *rand.Rand) {
 }
 
 func TestLoadBalancersHonourRequests(t *testing.T) {
-	const ips, pool = "metadata.annotations[metallb.io/loadBalancerIPs]", "metadata.annotations[metallb.io/address-pool]"
+	const ips, pool = "metadata.annotations[metallb.io/loadBalancerIPs]",
+		"metadata.annotations[metallb.io/address-pool]"
 	for _, c := range []struct{ annotations, spec, want string }{
 		{"", `,"loadBalancerIP":"192.0.2.50"`, "[192.0.2.50]"},
 		{"", `,"loadBalancerIP":"2001:db8::5"`, "[2001:db8::5]"},
@@ -205,7 +217,8 @@ func TestLoadBalancersHonourRequests(t *testing.T) {
 		if err != nil && got == "[192.0.2.9]" { // a rejected request leaves the present address
 			got = rejectedPath(err)
 		}
-		if held := b.Pools[""].Stats().Addrs + b.NamedPools["inside"].Stats().Addrs; got != c.want || held != len(s.LoadBalancerIPs) {
+		held := b.Pools[""].Stats().Addrs + b.NamedPools["inside"].Stats().Addrs
+		if got != c.want || held != len(s.LoadBalancerIPs) {
 			t.Errorf("%s%s: %s with %d claims, want %s (%v)", c.annotations, c.spec, got, held, c.want, err)
 		}
 	}
@@ -213,10 +226,12 @@ func TestLoadBalancersHonourRequests(t *testing.T) {
 
 func TestLoadBalancersShareAddress(t *testing.T) {
 	b := newTestBalancers(t, map[string][]string{"": {"192.0.2.0/24"}})
-	const tcp, udp, fixed = `"ports":[{"port":53}]`, `"ports":[{"port":53,"protocol":"UDP"}]`, `,"loadBalancerIP":"192.0.2.3"`
+	const tcp, udp, fixed = `"ports":[{"port":53}]`, `"ports":[{"port":53,"protocol":"UDP"}]`,
+		`,"loadBalancerIP":"192.0.2.3"`
 	assign := func(name, key, spec string, wantErr error, wantShared bool) {
 		t.Helper()
-		s, err := b.Assign(decodeService(t, name, `"metallb.io/allow-shared-ip":"`+key+`"`, `"type":"LoadBalancer",`+spec))
+		s, err := b.Assign(decodeService(t, name, `"metallb.io/allow-shared-ip":"`+key+`"`,
+			`"type":"LoadBalancer",`+spec))
 		if !errors.Is(err, wantErr) || (fmt.Sprint(s.LoadBalancerIPs) == "[192.0.2.3]") != wantShared {
 			t.Fatalf("%s with key %q: %v, %v", name, key, s.LoadBalancerIPs, err)
 		}

@@ -19,13 +19,13 @@ type PoolStats struct {
 	Refused                uint64 // committed claims that were rejected
 }
 
-// Pool allocates addresses, prefixes and ports to owners. An owner is any name, and may hold several claims. All methods are
-// safe for concurrent use.
+// Pool allocates addresses, prefixes and ports to owners. An owner is any name, and may hold several claims. All
+// methods are safe for concurrent use.
 //
 // Without a store, what the Take methods return is final. If several pools share a store, it is a proposal: the caller
 // commits it with a write that succeeds only if the key is absent. Every pool follows the store through SetClaim and
-// DeleteClaim, and a committed claim replaces a conflicting proposal. A caller that deletes a claim from the store must also
-// call FreeClaim: a watch may skip a short-lived claim, and the pool would then keep the proposal forever.
+// DeleteClaim, and a committed claim replaces a conflicting proposal. A caller that deletes a claim from the store must
+// also call FreeClaim: a watch may skip a short-lived claim, and the pool would then keep the proposal forever.
 type Pool struct {
 	mu         sync.Mutex
 	rng        *rand.Rand
@@ -57,7 +57,8 @@ func (p *Pool) Take(owner string) (netip.Addr, error) {
 // TakeFamily is Take for a given family. The error is ErrOutside if the pool has no range of that family.
 func (p *Pool) TakeFamily(owner string, ipv6 bool) (netip.Addr, error) {
 	if p.prefixBits != 0 {
-		return netip.Addr{}, fmt.Errorf("service: taking an address for %s: the pool gives only %s: %w", owner, p.describeKind(), ErrOutside)
+		return netip.Addr{}, fmt.Errorf("service: taking an address for %s: the pool gives only %s: %w",
+			owner, p.describeKind(), ErrOutside)
 	}
 	return p.allocateNext(owner, ipv6)
 }
@@ -94,12 +95,14 @@ func (p *Pool) proposeFreeAddr(owner string, ipv6 bool) (netip.Addr, error) {
 		}
 	}
 	if !hasFamily {
-		return netip.Addr{}, fmt.Errorf("service: taking an address for %s: the pool has no IPv%d range: %w", owner, 4+2*boolToInt(ipv6), ErrOutside)
+		return netip.Addr{}, fmt.Errorf("service: taking an address for %s: the pool has no IPv%d range: %w",
+			owner, 4+2*boolToInt(ipv6), ErrOutside)
 	}
 	return netip.Addr{}, fmt.Errorf("service: taking an address for %s: %w", owner, ErrExhausted)
 }
 
-// TakeAddr allocates a specific address. It succeeds if owner already holds it. The errors are *TakenError and ErrOutside.
+// TakeAddr allocates a specific address. It succeeds if owner already holds it. The errors are *TakenError and
+// ErrOutside.
 func (p *Pool) TakeAddr(owner string, addr netip.Addr) error {
 	return p.TakeClaim(Claim{Owner: owner, Addr: addr})
 }
@@ -107,7 +110,8 @@ func (p *Pool) TakeAddr(owner string, addr netip.Addr) error {
 // TakePrefix allocates a prefix of length PoolConfig.PrefixBits. If owner already holds one, it returns that.
 func (p *Pool) TakePrefix(owner string) (netip.Prefix, error) {
 	if p.prefixBits == 0 {
-		return netip.Prefix{}, fmt.Errorf("service: taking a prefix for %s: the pool gives only %s: %w", owner, p.describeKind(), ErrOutside)
+		return netip.Prefix{}, fmt.Errorf("service: taking a prefix for %s: the pool gives only %s: %w",
+			owner, p.describeKind(), ErrOutside)
 	}
 	a, err := p.allocateNext(owner, p.firstRangeIsIPv6())
 	if err != nil {
@@ -142,8 +146,8 @@ func (p *Pool) proposeFreePort(owner string) (uint16, error) {
 	return 0, fmt.Errorf("service: taking a port for %s: %w", owner, ErrExhausted)
 }
 
-// TakeClaim allocates the address, prefix or port of c. It succeeds if c.Owner already holds it. The errors are *TakenError
-// and ErrOutside.
+// TakeClaim allocates the address, prefix or port of c. It succeeds if c.Owner already holds it. The errors are
+// *TakenError and ErrOutside.
 func (p *Pool) TakeClaim(c Claim) error {
 	if err := c.checkFields(); err != nil {
 		return err

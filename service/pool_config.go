@@ -21,32 +21,33 @@ type PoolConfig struct {
 	// Prefixes are the ranges, tried in order. They must not overlap.
 	Prefixes []netip.Prefix
 
-	// Retired are ranges that Take and TakePrefix no longer allocate from. Existing claims stay valid, and explicit requests
-	// still succeed, as a restart needs. To retire a range, create a new pool that lists it here and Restore the Snapshot of
-	// the old pool. Default: none.
+	// Retired are ranges that Take and TakePrefix no longer allocate from. Existing claims stay valid, and explicit
+	// requests still succeed, as a restart needs. To retire a range, create a new pool that lists it here and Restore
+	// the Snapshot of the old pool. Default: none.
 	Retired []netip.Prefix
 
-	// PrefixBits makes the pool allocate prefixes of this length, such as the pod networks of nodes, instead of addresses.
-	// Such a pool has one length and one family, so two claims are either equal or disjoint. Default 0: addresses.
+	// PrefixBits makes the pool allocate prefixes of this length, such as the pod networks of nodes, instead of
+	// addresses. Such a pool has one length and one family, so two claims are either equal or disjoint. Default 0:
+	// addresses.
 	PrefixBits int
 
 	// Ports are the first and the last port. Default: none.
 	Ports [2]uint16
 
-	// Reserve returns the size of the static band of a range of size addresses (or prefixes). The band is at the start of
-	// the range, and Take uses it last, so that it stays free for TakeAddr. The default is KEP-3070's rule: no band up to a
-	// size of 16, otherwise size/16, but at least 16 and at most 256.
+	// Reserve returns the size of the static band of a range of size addresses (or prefixes). The band is at the start
+	// of the range, and Take uses it last, so that it stays free for TakeAddr. The default is KEP-3070's rule: no band
+	// up to a size of 16, otherwise size/16, but at least 16 and at most 256.
 	Reserve func(size uint64) uint64
 
-	// ReservePorts is Reserve for ports. Default: no band up to a size of 16, otherwise size/32, but at least 16 and at most
-	// 128.
+	// ReservePorts is Reserve for ports. Default: no band up to a size of 16, otherwise size/32, but at least 16 and at
+	// most 128.
 	ReservePorts func(size uint64) uint64
 
 	// Others are ranges that the pool must not overlap: host routes, other pools.
 	Others []Range
 
-	// Seed determines where Take starts to search, so that two pools over one store propose different addresses. Default 0:
-	// a random seed.
+	// Seed determines where Take starts to search, so that two pools over one store propose different addresses.
+	// Default 0: a random seed.
 	Seed uint64
 }
 
@@ -91,7 +92,8 @@ func NewPool(cfg PoolConfig) (*Pool, error) {
 	}
 	if first, last := cfg.Ports[0], cfg.Ports[1]; first != 0 || last != 0 {
 		if first == 0 || last < first {
-			errs = append(errs, poolConfigError("Ports", "must be two ports from 1 to 65535, the first not above the last"))
+			errs = append(errs, poolConfigError("Ports",
+				"must be two ports from 1 to 65535, the first not above the last"))
 		} else {
 			size := uint64(last-first) + 1
 			p.ports = &portRange{first: first, size: size, static: min(cfg.ReservePorts(size), size),

@@ -16,9 +16,9 @@ var (
 	// ErrTaken means that another owner holds what was requested. The error is a *TakenError, which names that owner.
 	ErrTaken = errors.New("service: taken")
 
-	// ErrOutside means that the pool can never satisfy the request: the value is in none of its ranges, or is the network or
-	// broadcast address of one, or the pool has nothing of that kind (addresses, prefixes of that length, that family,
-	// ports).
+	// ErrOutside means that the pool can never satisfy the request: the value is in none of its ranges, or is the
+	// network or broadcast address of one, or the pool has nothing of that kind (addresses, prefixes of that length,
+	// that family, ports).
 	ErrOutside = errors.New("service: not in the pool")
 )
 

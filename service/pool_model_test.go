@@ -82,13 +82,24 @@ func TestPoolAgainstModel(t *testing.T) {
 	for seed := range scale.Seeds(t, 150) {
 		r := rand.New(rand.NewSource(int64(seed)))
 		m := &poolModel{first: 100, last: 107}
-		for _, s := range [][]string{{"10.0.0.0/28", "10.0.1.0/29"}, {"fd00::/123"}, {"255.255.255.224/27", "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffe0/123"}, {"0.0.0.0/27"}}[r.Intn(4)] {
+		for _, s := range [][]string{
+			{"10.0.0.0/28", "10.0.1.0/29"},
+			{"fd00::/123"},
+			{"255.255.255.224/27", "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffe0/123"},
+			{"0.0.0.0/27"},
+		}[r.Intn(4)] {
 			m.prefixes = append(m.prefixes, netip.MustParsePrefix(s))
 		}
-		if width := m.prefixes[0].Addr().BitLen(); r.Intn(3) == 0 && m.prefixes[len(m.prefixes)-1].Addr().BitLen() == width {
+		width := m.prefixes[0].Addr().BitLen()
+		if r.Intn(3) == 0 && m.prefixes[len(m.prefixes)-1].Addr().BitLen() == width {
 			m.length = width - 1 - r.Intn(3)
 		}
-		p, err := NewPool(PoolConfig{Prefixes: m.prefixes, PrefixBits: m.length, Ports: [2]uint16{m.first, m.last}, Seed: seed + 1})
+		p, err := NewPool(PoolConfig{
+			Prefixes:   m.prefixes,
+			PrefixBits: m.length,
+			Ports:      [2]uint16{m.first, m.last},
+			Seed:       seed + 1,
+		})
 		must(t, err)
 		if r.Intn(2) == 0 { // the same as a range without a bitmap
 			for _, rg := range p.ranges {
@@ -190,7 +201,8 @@ func TestPoolAgainstModel(t *testing.T) {
 				h, no := m.conflict(c)
 				switch {
 				case errors.Is(err, ErrOutside):
-				case c.Port == 0 && c.Prefix.IsValid() != (m.length != 0), c.Prefix.IsValid() && c.Prefix.Bits() != m.length:
+				case c.Port == 0 && c.Prefix.IsValid() != (m.length != 0), c.Prefix.IsValid() &&
+					c.Prefix.Bits() != m.length:
 					fail("%+v given out of a pool of /%d: %v", c, m.length, err)
 				case no && h == c:
 					if err != nil {

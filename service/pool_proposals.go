@@ -2,8 +2,8 @@ package service
 
 import "net/netip"
 
-// An Allocation must be able to roll back exactly what it took. So unlike the exported Take methods, these never return a
-// claim that the owner already holds.
+// An Allocation must be able to roll back exactly what it took. So unlike the exported Take methods, these never return
+// a claim that the owner already holds.
 
 func (p *Pool) takeAnotherAddr(owner string, ipv6 bool) (netip.Addr, error) {
 	p.mu.Lock()

@@ -8,12 +8,12 @@ import (
 	"net/netip"
 )
 
-// maxBitmapBits is the size, in bits, of the largest range that has a bitmap: 2^24 addresses take 2 MiB. Larger ranges rely
-// on Pool.addrs alone, because a random address is almost always free.
+// maxBitmapBits is the size, in bits, of the largest range that has a bitmap: 2^24 addresses take 2 MiB. Larger ranges
+// rely on Pool.addrs alone, because a random address is almost always free.
 const maxBitmapBits = 24
 
-// addrRange is one prefix of a pool. It allocates units: addresses, or prefixes of one length, identified by their first
-// address.
+// addrRange is one prefix of a pool. It allocates units: addresses, or prefixes of one length, identified by their
+// first address.
 type addrRange struct {
 	prefix   netip.Prefix
 	unitBits int  // host bits of a unit: 0 for addresses
@@ -37,8 +37,8 @@ func newAddrRange(pre netip.Prefix, unit int, reserve func(uint64) uint64) *addr
 	return r
 }
 
-// allUsable reports whether every unit can be allocated. That holds for prefixes, and for ranges of one or two addresses
-// (RFC 3021, RFC 6164).
+// allUsable reports whether every unit can be allocated. That holds for prefixes, and for ranges of one or two
+// addresses (RFC 3021, RFC 6164).
 func (r *addrRange) allUsable() bool { return r.unitBits > 0 || r.bits <= 1 }
 
 // usableIndexes returns the interval of units to allocate from. It excludes the network address and IPv4's broadcast
@@ -163,9 +163,11 @@ type portRange struct {
 	held   map[uint16]allocation
 }
 
-// findFreeIndex finds a free number in [first, end). It searches above the static band from a random start, and the band
-// last.
-func findFreeIndex(rng *rand.Rand, nextFree func(from, to uint64) (uint64, bool), first, static, end uint64) (uint64, bool) {
+// findFreeIndex finds a free number in [first, end). It searches above the static band from a random start, and the
+// band last.
+func findFreeIndex(
+	rng *rand.Rand, nextFree func(from, to uint64) (uint64, bool), first, static, end uint64,
+) (uint64, bool) {
 	low := min(first+static, end)
 	if low < end {
 		start := low + rng.Uint64N(end-low)

@@ -12,15 +12,15 @@ type ProblemKind uint8
 
 // The kinds of problem that Repair finds.
 const (
-	// Leaked is a claim that is allocated but not in use. It is released when three consecutive Repairs find it, because a
-	// recent allocation may not be in use yet.
+	// Leaked is a claim that is allocated but not in use. It is released when three consecutive Repairs find it,
+	// because a recent allocation may not be in use yet.
 	Leaked ProblemKind = 1 + iota
 	// Missing is a claim that is in use but was not allocated. Repair allocates it.
 	Missing
 	// Duplicate is a value that two owners use. Claim.Owner keeps it; Other needs a new one.
 	Duplicate
-	// WrongOwner is a value that Claim.Owner uses, but that was allocated to Other, which does not use it. Repair reassigns
-	// it.
+	// WrongOwner is a value that Claim.Owner uses, but that was allocated to Other, which does not use it. Repair
+	// reassigns it.
 	WrongOwner
 	// Outside is a claim that is in use but not allocatable from this pool. Repair only reports it.
 	Outside
@@ -61,8 +61,8 @@ func (p Problem) String() string {
 	return s
 }
 
-// Repair compares the pool with live, the complete list of claims in use (the addresses and ports of all services, or the
-// prefixes of all nodes). It fixes what it can and returns the problems, in order of owner.
+// Repair compares the pool with live, the complete list of claims in use (the addresses and ports of all services, or
+// the prefixes of all nodes). It fixes what it can and returns the problems, in order of owner.
 func (p *Pool) Repair(live []Claim) []Problem {
 	p.mu.Lock()
 	defer p.mu.Unlock()

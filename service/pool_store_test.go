@@ -13,8 +13,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// Two pools propose addresses from one small range, and a put-if-absent store arbitrates. No address ever has two committed
-// owners, and every owner eventually gets one.
+// Two pools propose addresses from one small range, and a put-if-absent store arbitrates. No address ever has two
+// committed owners, and every owner eventually gets one.
 func TestTwoPoolsOverOneStore(t *testing.T) {
 	lost := uint64(0)
 	for seed := range scale.Seeds(t, 300) {
@@ -24,7 +24,10 @@ func TestTwoPoolsOverOneStore(t *testing.T) {
 		pools := [2]*Pool{}
 		seen := [2]int{}
 		for i := range pools {
-			p, err := NewPool(PoolConfig{Prefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/27")}, Seed: seed*2 + uint64(i) + 1})
+			p, err := NewPool(PoolConfig{
+				Prefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/27")},
+				Seed:     seed*2 + uint64(i) + 1,
+			})
 			must(t, err)
 			pools[i] = p
 		}
@@ -88,18 +91,22 @@ func TestTwoPoolsOverOneStore(t *testing.T) {
 	}
 }
 
-// Proposals of identically configured pools are either equal or disjoint, so a store with one claim per Key never has two
-// claims for an address.
+// Proposals of identically configured pools are either equal or disjoint, so a store with one claim per Key never has
+// two claims for an address.
 func TestNothingOverlapsInAStore(t *testing.T) {
 	ten := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/16")}
-	for length, refused := range map[int][]string{0: {"10.0.0.0/24", "10.0.0.1/32"}, 24: {"10.0.0.0/25", "10.0.0.0/23", "10.0.0.1"}} {
+	for length, refused := range map[int][]string{
+		0:  {"10.0.0.0/24", "10.0.0.1/32"},
+		24: {"10.0.0.0/25", "10.0.0.0/23", "10.0.0.1"},
+	} {
 		p, err := NewPool(PoolConfig{Prefixes: ten, PrefixBits: length})
 		must(t, err)
 		for _, key := range refused {
 			c, _ := parseClaimKey(key)
 			c.Owner = "x"
 			var fe *clusterparts.FieldError
-			if err := p.TakeClaim(c); !errors.Is(err, ErrOutside) || !strings.Contains(err.Error(), "gives only "+p.describeKind()) {
+			err := p.TakeClaim(c)
+			if !errors.Is(err, ErrOutside) || !strings.Contains(err.Error(), "gives only "+p.describeKind()) {
 				t.Errorf("%s of a pool of /%d: %v", key, length, err)
 			}
 			if err := p.SetClaim(c); !errors.As(err, &fe) {
@@ -116,7 +123,8 @@ func TestNothingOverlapsInAStore(t *testing.T) {
 		{24, append(ten, netip.MustParsePrefix("fd00::/16")), "Prefixes[1]"},
 	} {
 		var fe *clusterparts.FieldError
-		if _, err := NewPool(PoolConfig{Prefixes: c.prefixes, PrefixBits: c.bits}); !errors.As(err, &fe) || fe.Path != c.path {
+		_, err := NewPool(PoolConfig{Prefixes: c.prefixes, PrefixBits: c.bits})
+		if !errors.As(err, &fe) || fe.Path != c.path {
 			t.Errorf("%v in /%d: %v", c.prefixes, c.bits, err)
 		}
 	}

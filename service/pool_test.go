@@ -105,9 +105,13 @@ func TestPortBands(t *testing.T) {
 
 func TestPoolConfig(t *testing.T) {
 	_, err := NewPool(PoolConfig{
-		Prefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.1/24"), netip.MustParsePrefix("10.1.0.0/16"), netip.MustParsePrefix("10.1.2.0/24")},
-		Ports:    [2]uint16{5, 4},
-		Others:   []Range{{"route on eth0", netip.MustParsePrefix("10.1.0.0/20")}},
+		Prefixes: []netip.Prefix{
+			netip.MustParsePrefix("10.0.0.1/24"),
+			netip.MustParsePrefix("10.1.0.0/16"),
+			netip.MustParsePrefix("10.1.2.0/24"),
+		},
+		Ports:  [2]uint16{5, 4},
+		Others: []Range{{"route on eth0", netip.MustParsePrefix("10.1.0.0/20")}},
 	})
 	if err == nil {
 		t.Fatal("taken")
@@ -160,7 +164,11 @@ func TestTakeAndFree(t *testing.T) {
 	if _, err := p.Take(""); err == nil {
 		t.Error("an empty owner was taken")
 	}
-	for _, c := range []Claim{{Owner: "z"}, {Owner: "z", Addr: a, Port: 1}, {Owner: "z", Prefix: netip.MustParsePrefix("10.0.0.1/24")}} {
+	for _, c := range []Claim{
+		{Owner: "z"},
+		{Owner: "z", Addr: a, Port: 1},
+		{Owner: "z", Prefix: netip.MustParsePrefix("10.0.0.1/24")},
+	} {
 		var fe *clusterparts.FieldError
 		if err := p.TakeClaim(c); !errors.As(err, &fe) {
 			t.Errorf("%+v: %v", c, err)
@@ -172,7 +180,10 @@ func TestTakeAndFree(t *testing.T) {
 func TestImpossibleRequestsAreErrOutside(t *testing.T) {
 	ports, err := NewPool(PoolConfig{Ports: [2]uint16{30000, 30001}})
 	must(t, err)
-	retired, err := NewPool(PoolConfig{Prefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/28")}, Retired: []netip.Prefix{netip.MustParsePrefix("fd00::/64")}})
+	retired, err := NewPool(PoolConfig{
+		Prefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/28")},
+		Retired:  []netip.Prefix{netip.MustParsePrefix("fd00::/64")},
+	})
 	must(t, err)
 	addr := func(_ netip.Addr, err error) error { return err }
 	port := func(_ uint16, err error) error { return err }
@@ -214,7 +225,10 @@ func TestRetire(t *testing.T) {
 	}
 	must(t, p.TakeAddr("by name", had.Next()))
 	var fe *clusterparts.FieldError
-	if _, err := NewPool(PoolConfig{Prefixes: []netip.Prefix{next}, Retired: []netip.Prefix{{}}}); !errors.As(err, &fe) || fe.Path != "Retired[0]" {
+	if _, err := NewPool(PoolConfig{
+		Prefixes: []netip.Prefix{next},
+		Retired:  []netip.Prefix{{}},
+	}); !errors.As(err, &fe) || fe.Path != "Retired[0]" {
 		t.Errorf("a bad range: %v", err)
 	}
 }
@@ -226,8 +240,14 @@ func TestRepair(t *testing.T) {
 	must(t, p.TakeAddr("gone", at(2)))
 	must(t, p.TakeAddr("left", at(3)))
 	must(t, p.TakeAddr("both", at(4)))
-	live := []Claim{{Owner: "ok", Addr: at(1)}, {Owner: "new", Addr: at(3)}, {Owner: "twin", Addr: at(4)}, {Owner: "both", Addr: at(4)},
-		{Owner: "missing", Addr: at(5)}, {Owner: "out", Addr: netip.MustParseAddr("192.0.2.1")}}
+	live := []Claim{
+		{Owner: "ok", Addr: at(1)},
+		{Owner: "new", Addr: at(3)},
+		{Owner: "twin", Addr: at(4)},
+		{Owner: "both", Addr: at(4)},
+		{Owner: "missing", Addr: at(5)},
+		{Owner: "out", Addr: netip.MustParseAddr("192.0.2.1")},
+	}
 	var got []string
 	for _, pr := range p.Repair(live) {
 		got = append(got, pr.String())
@@ -263,11 +283,16 @@ func TestLargeRanges(t *testing.T) {
 		}
 	}
 	runtime.KeepAlive(six)
-	nodes, err := NewPool(PoolConfig{Prefixes: []netip.Prefix{netip.MustParsePrefix("fd00::/16")}, PrefixBits: 64, Seed: 1})
+	nodes, err := NewPool(PoolConfig{
+		Prefixes:   []netip.Prefix{netip.MustParsePrefix("fd00::/16")},
+		PrefixBits: 64,
+		Seed:       1,
+	})
 	must(t, err)
 	a, errA := nodes.TakePrefix("a")
 	b, errB := nodes.TakePrefix("b")
-	if errA != nil || errB != nil || a.Overlaps(b) || a != a.Masked() || !netip.MustParsePrefix("fd00::/16").Overlaps(a) {
+	if errA != nil || errB != nil || a.Overlaps(b) || a != a.Masked() ||
+		!netip.MustParsePrefix("fd00::/16").Overlaps(a) {
 		t.Errorf("%v, %v; %v, %v", a, errA, b, errB)
 	}
 
@@ -318,7 +343,11 @@ func FuzzPoolRestore(f *testing.F) {
 	f.Add("a", "10.0.0.1", "b", "10.0.0.0/25", uint16(1))
 	f.Add("", "10.0.0.0", "b", "fd00::/128", uint16(0))
 	f.Fuzz(func(t *testing.T, o1, k1, o2, k2 string, port uint16) {
-		cfg := PoolConfig{Prefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24"), netip.MustParsePrefix("fd00::/32")}, Ports: [2]uint16{1, 10}, Seed: 1}
+		cfg := PoolConfig{
+			Prefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24"), netip.MustParsePrefix("fd00::/32")},
+			Ports:    [2]uint16{1, 10},
+			Seed:     1,
+		}
 		if port%2 == 0 {
 			cfg.Prefixes, cfg.PrefixBits = cfg.Prefixes[:1], 25
 		}

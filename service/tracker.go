@@ -24,16 +24,17 @@ type TrackerConfig struct {
 	// MaxPerSlice is the maximum number of endpoints in a slice, from 1 to 1,000. Default 100.
 	MaxPerSlice int
 
-	// ManagedBy is the label endpointslice.kubernetes.io/managed-by of the slices that the tracker writes. It distinguishes
-	// them from other slices. Default [ManagedBy].
+	// ManagedBy is the label endpointslice.kubernetes.io/managed-by of the slices that the tracker writes. It
+	// distinguishes them from other slices. Default [ManagedBy].
 	ManagedBy string
 
-	// NeedNode omits a pod until SetNode has been called for its node, unless its service publishes pods that are not ready.
-	// This is what Kubernetes does; set it if you provide nodes. By default such a pod is included, without a zone.
+	// NeedNode omits a pod until SetNode has been called for its node, unless its service publishes pods that are not
+	// ready. This is what Kubernetes does; set it if you provide nodes. By default such a pod is included, without a
+	// zone.
 	NeedNode bool
 
-	// NeedNamespace withholds the services of a namespace until SetNamespace has been called for it. Set it if you provide
-	// namespaces: deleting one then withdraws all its services at once. By default namespaces are ignored.
+	// NeedNamespace withholds the services of a namespace until SetNamespace has been called for it. Set it if you
+	// provide namespaces: deleting one then withdraws all its services at once. By default namespaces are ignored.
 	NeedNamespace bool
 
 	// Logger gets one line for each rejected version of an object, and for Unread fields. Default: no logging.
@@ -52,9 +53,9 @@ type TrackerStats struct {
 // Tracker turns services, pods and nodes into services with endpoint slices, by the rules of Kubernetes' endpoint slice
 // controller. A change to a pod touches only the services that select it, and rewrites one slice of each.
 //
-// It uses no goroutine, clock or I/O, and the same calls yield the same slices. It publishes nothing before the first Sync,
-// because its input may be incomplete until then. All methods are safe for concurrent use. Published values are shared and
-// must not be modified.
+// It uses no goroutine, clock or I/O, and the same calls yield the same slices. It publishes nothing before the first
+// Sync, because its input may be incomplete until then. All methods are safe for concurrent use. Published values are
+// shared and must not be modified.
 type Tracker struct {
 	cfg TrackerConfig
 
@@ -91,9 +92,12 @@ func NewTracker(cfg TrackerConfig) (*Tracker, error) {
 	}
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	return &Tracker{cfg: cfg, namespaces: map[string]*namespace{}, nodes: map[string]*node{},
-		services: new(watch.Set[clusterparts.Service]), slices: new(watch.Set[clusterparts.EndpointSlice]),
-		unread:     validation.NewRejections(log, "service: object is used without the fields that could not be read"),
-		rejections: validation.NewRejections(log, "service: invalid object rejected, keeping its last valid version")}, nil
+			services: new(watch.Set[clusterparts.Service]), slices: new(watch.Set[clusterparts.EndpointSlice]),
+			unread: validation.NewRejections(log,
+				"service: object is used without the fields that could not be read"),
+			rejections: validation.NewRejections(log,
+				"service: invalid object rejected, keeping its last valid version")},
+		nil
 }
 
 // Watch watches the services with their slices. It reports Synced after the first Sync.
@@ -115,8 +119,8 @@ func (t *Tracker) Stats() TrackerStats {
 	return stats
 }
 
-// Sync declares the input complete up to rev, which is a store's revision or 0. The first call builds the slices and makes
-// the watches report Synced. The error is always nil; the signature fits clusterparts.Follow.
+// Sync declares the input complete up to rev, which is a store's revision or 0. The first call builds the slices and
+// makes the watches report Synced. The error is always nil; the signature fits clusterparts.Follow.
 func (t *Tracker) Sync(rev uint64) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -171,8 +175,8 @@ func (t *Tracker) setNamespaceLocked(new clusterparts.Namespace) error {
 	return nil
 }
 
-// DeleteNamespace removes a namespace. With TrackerConfig.NeedNamespace, its services are withdrawn until it is set again.
-// An unknown name is not an error.
+// DeleteNamespace removes a namespace. With TrackerConfig.NeedNamespace, its services are withdrawn until it is set
+// again. An unknown name is not an error.
 func (t *Tracker) DeleteNamespace(name string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -278,7 +282,8 @@ func (t *Tracker) deleteServiceLocked(key string) error {
 }
 
 // SetPod adds or updates a pod. A pod that has a node or an address is used without its invalid fields, which count as
-// Unread, unless its namespace, its name or all its addresses are invalid. Other invalid pods are rejected as in SetService.
+// Unread, unless its namespace, its name or all its addresses are invalid. Other invalid pods are rejected as in
+// SetService.
 func (t *Tracker) SetPod(new clusterparts.Pod) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -396,9 +401,9 @@ func (t *Tracker) deleteNodeLocked(name string) error {
 	return nil
 }
 
-// SetSlice adds or updates a manually managed slice, which becomes part of its service unchanged. A slice with the tracker's
-// own ManagedBy was written by an earlier tracker. Before the first Sync it is adopted, so that a restart rewrites only what
-// has changed; afterwards it is ignored.
+// SetSlice adds or updates a manually managed slice, which becomes part of its service unchanged. A slice with the
+// tracker's own ManagedBy was written by an earlier tracker. Before the first Sync it is adopted, so that a restart
+// rewrites only what has changed; afterwards it is ignored.
 func (t *Tracker) SetSlice(s clusterparts.EndpointSlice) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -484,7 +489,9 @@ func (t *Tracker) deleteSliceLocked(key string) error {
 
 func (t *Tracker) removeManualSlice(sp *namespace, old *clusterparts.EndpointSlice) {
 	delete(sp.manual, old.Name)
-	l := slices.DeleteFunc(slices.Clone(sp.manualByService[old.Service]), func(o *clusterparts.EndpointSlice) bool { return o == old })
+	l := slices.DeleteFunc(slices.Clone(sp.manualByService[old.Service]), func(o *clusterparts.EndpointSlice) bool {
+		return o == old
+	})
 	if len(l) == 0 {
 		delete(sp.manualByService, old.Service)
 	} else {

@@ -21,8 +21,8 @@ type Changes struct {
 }
 
 // Apply has the effect of the Set and Delete methods for each change, but reconciles each affected service once, at the
-// end. It writes each slice at most once, and watchers never see a service with only a part of the batch. Invalid objects
-// are rejected with joined *clusterparts.FieldErrors; the other changes are applied.
+// end. It writes each slice at most once, and watchers never see a service with only a part of the batch. Invalid
+// objects are rejected with joined *clusterparts.FieldErrors; the other changes are applied.
 func (t *Tracker) Apply(c Changes) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -24,7 +24,8 @@ func TestApplyWritesFewSlices(t *testing.T) {
 	var scaled, replaced Changes
 	for i := 1; i <= 100; i++ {
 		scaled.Pods = append(scaled.Pods, webPod(i))
-		replaced.DeletedPods, replaced.Pods = append(replaced.DeletedPods, webPod(i).Key()), append(replaced.Pods, webPod(100+i))
+		replaced.DeletedPods, replaced.Pods =
+			append(replaced.DeletedPods, webPod(i).Key()), append(replaced.Pods, webPod(100+i))
 	}
 	must(t, tr.Apply(scaled))
 	check("scaled", 2, 1, 100)
@@ -36,7 +37,9 @@ func TestApplyWritesFewSlices(t *testing.T) {
 }
 
 // drawChanges applies up to n random deletions and n updates to the model's objects, and returns them.
-func drawChanges[T clusterparts.Keyed](r *rand.Rand, model map[string]T, n int, draw func() T) (deleted []string, set []T) {
+func drawChanges[T clusterparts.Keyed](
+	r *rand.Rand, model map[string]T, n int, draw func() T,
+) (deleted []string, set []T) {
 	for range r.Intn(n + 1) {
 		key := draw().Key()
 		deleted = append(deleted, key)
@@ -57,12 +60,23 @@ func TestApplyAgainstOracle(t *testing.T) {
 		known := map[string]clusterparts.Namespace{}
 		for step := range 40 {
 			var c Changes
-			c.DeletedNamespaces, c.Namespaces = drawChanges(r, known, 1, func() clusterparts.Namespace { return clusterparts.Namespace{Name: pick(r, "a", "b")} })
-			c.DeletedPods, c.Pods = drawChanges(r, w.pods, 12, func() clusterparts.Pod { return randomPod(r, r.Intn(20)) })
-			c.DeletedServices, c.Services = drawChanges(r, w.services, 2, func() clusterparts.Service { return randomService(r, fmt.Sprint("s", r.Intn(4))) })
-			c.DeletedSlices, c.Slices = drawChanges(r, w.manual, 1, func() clusterparts.EndpointSlice { return randomSlice(r, pick(r, "h0", "h1")) })
+			c.DeletedNamespaces, c.Namespaces = drawChanges(r, known, 1, func() clusterparts.Namespace {
+				return clusterparts.Namespace{Name: pick(r, "a", "b")}
+			})
+			c.DeletedPods, c.Pods = drawChanges(r, w.pods, 12, func() clusterparts.Pod {
+				return randomPod(r, r.Intn(20))
+			})
+			c.DeletedServices, c.Services = drawChanges(r, w.services, 2, func() clusterparts.Service {
+				return randomService(r, fmt.Sprint("s", r.Intn(4)))
+			})
+			c.DeletedSlices, c.Slices = drawChanges(r, w.manual, 1, func() clusterparts.EndpointSlice {
+				return randomSlice(r, pick(r, "h0", "h1"))
+			})
 			c.DeletedNodes, c.Nodes = drawChanges(r, w.nodes, 1, func() clusterparts.Node {
-				return clusterparts.Node{Name: pick(r, "n0", "n1"), Labels: clusterparts.Labels{clusterparts.LabelZone: pick(r, "z0", "z1")}}
+				return clusterparts.Node{
+					Name:   pick(r, "n0", "n1"),
+					Labels: clusterparts.Labels{clusterparts.LabelZone: pick(r, "z0", "z1")},
+				}
 			})
 			w.hidden["a"], w.hidden["b"] = known["a"].Name == "", known["b"].Name == ""
 			must(t, tr.Apply(c))

@@ -11,9 +11,9 @@ import (
 // labelHeadless marks the slices of a service without VIP, as Kubernetes does.
 const labelHeadless = "service.kubernetes.io/headless"
 
-// usesTopologyMode reports whether a service has the annotation, older than Distribution, that spreads endpoints over zones
-// by the CPUs of their nodes. As in Kubernetes it overrides Distribution, and yields no hints because the tracker does not
-// know the nodes' CPUs.
+// usesTopologyMode reports whether a service has the annotation, older than Distribution, that spreads endpoints over
+// zones by the CPUs of their nodes. As in Kubernetes it overrides Distribution, and yields no hints because the tracker
+// does not know the nodes' CPUs.
 func usesTopologyMode(s *clusterparts.Service) bool {
 	mode, has := s.Annotations[clusterparts.AnnotationTopologyHints]
 	if !has {
@@ -22,9 +22,9 @@ func usesTopologyMode(s *clusterparts.Service) bool {
 	return mode == "Auto" || mode == "auto"
 }
 
-// desiredEndpoint returns the endpoint of pod p in one family, with its resolved ports; ok is false if there is none. As in
-// Kubernetes' reconciler, every unfinished pod with an address is included, even a terminating one. Consumers choose by the
-// conditions.
+// desiredEndpoint returns the endpoint of pod p in one family, with its resolved ports; ok is false if there is none.
+// As in Kubernetes' reconciler, every unfinished pod with an address is included, even a terminating one. Consumers
+// choose by the conditions.
 func (v *service) desiredEndpoint(t *Tracker, p *pod, ipv6 bool) (e clusterparts.Endpoint, ports portSet, ok bool) {
 	a := p.addrs[boolToInt(ipv6)]
 	if !v.hasSelector || p.finished || !a.IsValid() || !(v.anyFamily || v.family[boolToInt(ipv6)]) || !v.selectsPod(p) {
@@ -72,8 +72,8 @@ func (v *service) endpointOf(p *pod, ipv6 bool) clusterparts.Endpoint {
 	return e
 }
 
-// familiesOf returns the families in which a service has endpoints: those that it names, or else those of its VIPs. If it
-// has neither, any is true and the pods' addresses decide.
+// familiesOf returns the families in which a service has endpoints: those that it names, or else those of its VIPs. If
+// it has neither, any is true and the pods' addresses decide.
 func familiesOf(s *clusterparts.Service) (family [2]bool, any bool) {
 	for _, f := range s.Families {
 		family[boolToInt(f == clusterparts.IPv6)] = true
@@ -95,7 +95,8 @@ func sameEndpoint(a, b *clusterparts.Endpoint) bool {
 // isUnchanged reports whether new equals p in all fields that the tracker uses.
 func (p *pod) isUnchanged(new *clusterparts.Pod) bool {
 	addrs, ipv6First := addrsByFamily(new.Addrs)
-	return p.names.areThoseOf(new) && p.nodeName() == new.Node && p.ready == new.Ready && p.terminating == new.Terminating && p.finished == new.Finished &&
+	return p.names.areThoseOf(new) && p.nodeName() == new.Node && p.ready == new.Ready &&
+		p.terminating == new.Terminating && p.finished == new.Finished &&
 		p.addrs == addrs && p.ipv6First == ipv6First && p.hasExactLabels(new.Labels)
 }
 
@@ -160,7 +161,8 @@ func addrsByFamily(addrs []netip.Addr) (of [2]netip.Addr, ipv6First bool) {
 
 func cloneService(s clusterparts.Service) clusterparts.Service {
 	s.Labels, s.Annotations, s.Selector = maps.Clone(s.Labels), maps.Clone(s.Annotations), maps.Clone(s.Selector)
-	s.VIPs, s.ExternalIPs, s.LoadBalancerIPs = slices.Clone(s.VIPs), slices.Clone(s.ExternalIPs), slices.Clone(s.LoadBalancerIPs)
+	s.VIPs, s.ExternalIPs, s.LoadBalancerIPs =
+		slices.Clone(s.VIPs), slices.Clone(s.ExternalIPs), slices.Clone(s.LoadBalancerIPs)
 	s.SourceRanges, s.Ports, s.Families = slices.Clone(s.SourceRanges), slices.Clone(s.Ports), slices.Clone(s.Families)
 	s.Slices = nil
 	return s

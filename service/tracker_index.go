@@ -21,9 +21,10 @@ type namespace struct {
 	manual          map[string]*clusterparts.EndpointSlice   // manually managed slices, by name
 	manualByService map[string][]*clusterparts.EndpointSlice // the same by service, sorted by name
 	sliceNames      map[string]struct{}                      // of the slices that the tracker manages
-	adoptable       map[string][]*clusterparts.EndpointSlice // slices of an earlier tracker, by service, until the first Sync
-	lastNames       *podNames                                // for the next replica to share
-	lastLabeled     *pod                                     // the next replica gets its labels without looking them up
+	// slices of an earlier tracker, by service, until the first Sync.
+	adoptable   map[string][]*clusterparts.EndpointSlice
+	lastNames   *podNames // for the next replica to share
+	lastLabeled *pod      // the next replica gets its labels without looking them up
 }
 
 type labelPair struct{ key, value string }
@@ -46,7 +47,8 @@ type node struct {
 	pods     []*pod
 }
 
-// pod is what the tracker stores of a pod. Pods are numerous, so it has no map and shares labels and nodes with other pods.
+// pod is what the tracker stores of a pod. Pods are numerous, so it has no map and shares labels and nodes with other
+// pods.
 type pod struct {
 	namespace *namespace
 	name      string
@@ -82,9 +84,16 @@ type endpointRef struct {
 func (t *Tracker) ensureNamespace(name string) *namespace {
 	sp := t.namespaces[name]
 	if sp == nil {
-		sp = &namespace{name: name, services: map[string]*service{}, pods: map[string]*pod{}, labels: map[labelPair]*label{},
-			manual: map[string]*clusterparts.EndpointSlice{}, manualByService: map[string][]*clusterparts.EndpointSlice{},
-			sliceNames: map[string]struct{}{}, adoptable: map[string][]*clusterparts.EndpointSlice{}}
+		sp = &namespace{
+			name:            name,
+			services:        map[string]*service{},
+			pods:            map[string]*pod{},
+			labels:          map[labelPair]*label{},
+			manual:          map[string]*clusterparts.EndpointSlice{},
+			manualByService: map[string][]*clusterparts.EndpointSlice{},
+			sliceNames:      map[string]struct{}{},
+			adoptable:       map[string][]*clusterparts.EndpointSlice{},
+		}
 		t.namespaces[name] = sp
 	}
 	return sp
@@ -213,8 +222,8 @@ func (t labelRef) unindexPod() {
 	t.label.pods = t.pods[:end]
 }
 
-// indexService indexes v under the label of its selector that has the fewest services, so that a label common to all pods of
-// a namespace does not slow down their changes.
+// indexService indexes v under the label of its selector that has the fewest services, so that a label common to all
+// pods of a namespace does not slow down their changes.
 func (sp *namespace) indexService(v *service) {
 	for _, k := range sortedKeys(v.Selector) {
 		l := sp.internLabel(k, v.Selector[k])

@@ -21,18 +21,26 @@ func liveHeapBytes() uint64 {
 // largePod is pod i of 250,000, 25 in each of 10,000 services, with the labels that a Deployment gives.
 func largePod(i int) clusterparts.Pod {
 	app := fmt.Sprintf("app-%d", i/25)
-	return clusterparts.Pod{Namespace: fmt.Sprintf("team-%d", i/25%100), Name: fmt.Sprintf("%s-6d4cf56db6-%05d", app, i),
-		Node: fmt.Sprintf("node-%d", i/50), Labels: clusterparts.Labels{"app": app, "pod-template-hash": "6d4cf56db6"}, Ready: true,
-		Addrs: []netip.Addr{netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)})}}
+	return clusterparts.Pod{
+		Namespace: fmt.Sprintf("team-%d", i/25%100),
+		Name:      fmt.Sprintf("%s-6d4cf56db6-%05d", app, i),
+		Node:      fmt.Sprintf("node-%d", i/50),
+		Labels:    clusterparts.Labels{"app": app, "pod-template-hash": "6d4cf56db6"},
+		Ready:     true,
+		Addrs:     []netip.Addr{netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)})},
+	}
 }
 
 func newLargeTracker(t testing.TB, services int) *Tracker {
 	tr := newTestTracker(t, TrackerConfig{})
 	for i := range services {
-		must(t, tr.SetService(clusterparts.Service{Namespace: fmt.Sprintf("team-%d", i%100), Name: fmt.Sprintf("app-%d", i),
-			Selector: clusterparts.Labels{"app": fmt.Sprintf("app-%d", i)},
-			VIPs:     []netip.Addr{netip.AddrFrom4([4]byte{172, 16, byte(i >> 8), byte(i)})},
-			Ports:    []clusterparts.ServicePort{{Name: "http", Port: 80, TargetPort: 8080}}}))
+		must(t, tr.SetService(clusterparts.Service{
+			Namespace: fmt.Sprintf("team-%d", i%100),
+			Name:      fmt.Sprintf("app-%d", i),
+			Selector:  clusterparts.Labels{"app": fmt.Sprintf("app-%d", i)},
+			VIPs:      []netip.Addr{netip.AddrFrom4([4]byte{172, 16, byte(i >> 8), byte(i)})},
+			Ports:     []clusterparts.ServicePort{{Name: "http", Port: 80, TargetPort: 8080}},
+		}))
 	}
 	for i := range services * 25 {
 		must(t, tr.SetPod(largePod(i)))

@@ -26,8 +26,13 @@ type trackerModel struct {
 }
 
 func newTrackerModel() *trackerModel {
-	return &trackerModel{hidden: map[string]bool{}, services: map[string]clusterparts.Service{}, pods: map[string]clusterparts.Pod{},
-		nodes: map[string]clusterparts.Node{}, manual: map[string]clusterparts.EndpointSlice{}}
+	return &trackerModel{
+		hidden:   map[string]bool{},
+		services: map[string]clusterparts.Service{},
+		pods:     map[string]clusterparts.Pod{},
+		nodes:    map[string]clusterparts.Node{},
+		manual:   map[string]clusterparts.EndpointSlice{},
+	}
 }
 
 // endpoints independently computes a service's endpoints, as lines of text with family and ports.
@@ -79,7 +84,8 @@ func (w *trackerModel) endpoints(s clusterparts.Service) []string {
 			ports = append(ports, fmt.Sprintf("%s:%s:%d:%s", sp.Name, proto, port, sp.AppProtocol))
 		}
 		for i, a := range p.Addrs {
-			if (v4 || v6) && (a.Is4() && !v4 || a.Is6() && !v6) || !v4 && !v6 && i > 0 && s.FamilyPolicy == clusterparts.SingleStack {
+			if (v4 || v6) && (a.Is4() && !v4 || a.Is6() && !v6) ||
+				!v4 && !v6 && i > 0 && s.FamilyPolicy == clusterparts.SingleStack {
 				continue
 			}
 			e := clusterparts.Endpoint{Addr: a, Node: p.Node, Zone: node.Labels[clusterparts.LabelZone], Pod: p.Name,
@@ -104,7 +110,8 @@ func (w *trackerModel) endpoints(s clusterparts.Service) []string {
 }
 
 func formatEndpoint(ports []string, ipv6 bool, e clusterparts.Endpoint) string {
-	return fmt.Sprintf("v6=%v ports=%v %s host=%q node=%q zone=%q pod=%s r=%v s=%v t=%v nodes=%v zones=%v", ipv6, ports, e.Addr,
+	return fmt.Sprintf("v6=%v ports=%v %s host=%q node=%q zone=%q pod=%s r=%v s=%v t=%v nodes=%v zones=%v",
+		ipv6, ports, e.Addr,
 		e.Hostname, e.Node, e.Zone, e.Pod, e.Ready, e.Serving, e.Terminating, e.ForNodes, e.ForZones)
 }
 
@@ -168,7 +175,8 @@ func (w *trackerModel) check(t interface{ Fatalf(string, ...any) }, tr *Tracker)
 		}
 		sort.Strings(lines)
 		if expect := w.endpoints(want); !slices.Equal(lines, expect) {
-			t.Fatalf("service %s:\n got %s\nwant %s", key, strings.Join(lines, "\n     "), strings.Join(expect, "\n     "))
+			t.Fatalf("service %s:\n got %s\nwant %s",
+				key, strings.Join(lines, "\n     "), strings.Join(expect, "\n     "))
 		}
 		if want.ExternalName == "" && len(want.Selector) > 0 {
 			for _, f := range want.Families {
@@ -237,7 +245,9 @@ func randomService(r *rand.Rand, name string) clusterparts.Service {
 		s.VIPs = []netip.Addr{v6}
 	case 2:
 		s.Headless = true
-		s.Families = pick(r, nil, []clusterparts.Family{clusterparts.IPv6}, []clusterparts.Family{clusterparts.IPv4, clusterparts.IPv6})
+		s.Families = pick(r, nil, []clusterparts.Family{clusterparts.IPv6}, []clusterparts.Family{
+			clusterparts.IPv4, clusterparts.IPv6,
+		})
 	default:
 		s.VIPs = []netip.Addr{v4}
 	}
@@ -259,9 +269,16 @@ func randomService(r *rand.Rand, name string) clusterparts.Service {
 	default:
 		s.Selector = clusterparts.Labels{"app": pick(r, "0", "1", "2")}
 	}
-	s.Ports = []clusterparts.ServicePort{{Name: "http", Port: 80, TargetPort: pick[uint16](r, 0, 8080), AppProtocol: pick(r, "", "h2c")}}
+	s.Ports = []clusterparts.ServicePort{
+		{Name: "http", Port: 80, TargetPort: pick[uint16](r, 0, 8080), AppProtocol: pick(r, "", "h2c")},
+	}
 	if r.Intn(2) == 0 {
-		s.Ports = append(s.Ports, clusterparts.ServicePort{Name: "dns", Protocol: clusterparts.UDP, Port: 53, TargetName: pick(r, "dns", "other")})
+		s.Ports = append(s.Ports, clusterparts.ServicePort{
+			Name:       "dns",
+			Protocol:   clusterparts.UDP,
+			Port:       53,
+			TargetName: pick(r, "dns", "other"),
+		})
 	}
 	if r.Intn(4) == 0 {
 		s.Ports = s.Ports[1:]
@@ -273,9 +290,19 @@ func randomService(r *rand.Rand, name string) clusterparts.Service {
 }
 
 func randomPod(r *rand.Rand, i int) clusterparts.Pod {
-	p := clusterparts.Pod{Namespace: pick(r, "a", "b"), Name: fmt.Sprintf("p%d", i), Node: pick(r, "", "n0", "n1", "n2", "n3"),
-		Labels: clusterparts.Labels{"app": pick(r, "0", "1", "2"), "tier": pick(r, "f", "b"), "name": fmt.Sprint(i)},
-		Ready:  r.Intn(3) > 0, Terminating: r.Intn(4) == 0, Finished: r.Intn(10) == 0}
+	p := clusterparts.Pod{
+		Namespace: pick(r, "a", "b"),
+		Name:      fmt.Sprintf("p%d", i),
+		Node:      pick(r, "", "n0", "n1", "n2", "n3"),
+		Labels: clusterparts.Labels{
+			"app":  pick(r, "0", "1", "2"),
+			"tier": pick(r, "f", "b"),
+			"name": fmt.Sprint(i),
+		},
+		Ready:       r.Intn(3) > 0,
+		Terminating: r.Intn(4) == 0,
+		Finished:    r.Intn(10) == 0,
+	}
 	if r.Intn(10) > 0 {
 		p.Addrs = append(p.Addrs, netip.AddrFrom4([4]byte{10, 0, byte(r.Intn(2)), byte(i)}))
 	}
@@ -295,7 +322,11 @@ func randomSlice(r *rand.Rand, name string) clusterparts.EndpointSlice {
 	s := clusterparts.EndpointSlice{Namespace: "a", Name: name, Service: pick(r, "s0", "s1", "s2"), ManagedBy: "me",
 		Ports: []clusterparts.EndpointPort{{Name: "http", Protocol: clusterparts.TCP, Port: 80}}}
 	for i := range r.Intn(3) {
-		s.Endpoints = append(s.Endpoints, clusterparts.Endpoint{Addr: netip.AddrFrom4([4]byte{192, 168, 0, byte(i)}), Ready: true, Serving: true})
+		s.Endpoints = append(s.Endpoints, clusterparts.Endpoint{
+			Addr:    netip.AddrFrom4([4]byte{192, 168, 0, byte(i)}),
+			Ready:   true,
+			Serving: true,
+		})
 	}
 	return s
 }
@@ -345,7 +376,10 @@ func TestAgainstOracle(t *testing.T) {
 				delete(w.services, k)
 				err = tr.DeleteService(k)
 			case 3:
-				n := clusterparts.Node{Name: fmt.Sprintf("n%d", r.Intn(3)), Labels: clusterparts.Labels{clusterparts.LabelZone: pick(r, "", "z0", "z1")}}
+				n := clusterparts.Node{
+					Name:   fmt.Sprintf("n%d", r.Intn(3)),
+					Labels: clusterparts.Labels{clusterparts.LabelZone: pick(r, "", "z0", "z1")},
+				}
 				w.nodes[n.Name] = n
 				err = tr.SetNode(n)
 			case 4:

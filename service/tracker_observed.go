@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// validateObservedPod is Validate, but removes the invalid fields of a running pod and lists them in Unread. Rejecting the
-// pod would freeze its readiness.
+// validateObservedPod is Validate, but removes the invalid fields of a running pod and lists them in Unread. Rejecting
+// the pod would freeze its readiness.
 func validateObservedPod(p *clusterparts.Pod) error {
 	err := p.Validate()
 	if err == nil || p.Node == "" && len(p.Addrs) == 0 {
@@ -28,7 +28,8 @@ func validateObservedPod(p *clusterparts.Pod) error {
 
 // validatePod is validateObservedPod, but does not check again what a replica has in common with others.
 func (t *Tracker) validatePod(p *clusterparts.Pod) error {
-	if sp := t.namespaces[p.Namespace]; sp != nil && sp.lastNames.areThoseOf(p) && (sp.areLastLabels(p.Labels) || sp.havePodsWith(p.Labels)) {
+	sp := t.namespaces[p.Namespace]
+	if sp != nil && sp.lastNames.areThoseOf(p) && (sp.areLastLabels(p.Labels) || sp.havePodsWith(p.Labels)) {
 		if isPlainReplica(p) {
 			return nil
 		}
@@ -44,7 +45,8 @@ func (t *Tracker) validatePod(p *clusterparts.Pod) error {
 // isPlainReplica accepts the usual valid names and address, without the allocations of Validate.
 func isPlainReplica(p *clusterparts.Pod) bool {
 	return len(p.Addrs) == 1 && p.Addrs[0].Is4() && !p.Addrs[0].IsUnspecified() && !p.Addrs[0].IsMulticast() &&
-		manifest.DNSLabel(p.Namespace) == "" && manifest.DNSSubdomain(p.Name) == "" && manifest.DNSSubdomain(p.Node) == ""
+		manifest.DNSLabel(p.Namespace) == "" && manifest.DNSSubdomain(p.Name) == "" &&
+		manifest.DNSSubdomain(p.Node) == ""
 }
 
 // havePodsWith reports whether each of the labels is that of some pod.

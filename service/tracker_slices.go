@@ -38,8 +38,8 @@ type portSet struct {
 	list []clusterparts.EndpointPort
 }
 
-// managedSlice is an endpoint slice that the tracker writes. A published slice is immutable: the first change of an update
-// copies it to draft, which is published when the update ends.
+// managedSlice is an endpoint slice that the tracker writes. A published slice is immutable: the first change of an
+// update copies it to draft, which is published when the update ends.
 type managedSlice struct {
 	service   *service
 	portsKey  string // portSet.key
@@ -205,9 +205,10 @@ type endpointGroup struct {
 	pods  []*pod
 }
 
-// reconcileSlices updates the slices of a service after the service or the given pods have changed. It works in the order of
-// Kubernetes' reconciler: update and remove in place; fill the slices that are rewritten anyway, fullest first; use one more
-// slice if it takes all the rest; only then create slices. Slices are never rebalanced, because that would cost writes.
+// reconcileSlices updates the slices of a service after the service or the given pods have changed. It works in the
+// order of Kubernetes' reconciler: update and remove in place; fill the slices that are rewritten anyway, fullest
+// first; use one more slice if it takes all the rest; only then create slices. Slices are never rebalanced, because
+// that would cost writes.
 func (t *Tracker) reconcileSlices(sp *namespace, v *service, pods []*pod) {
 	if t.batch != nil {
 		t.deferToBatch(v.Key(), pods)
@@ -247,8 +248,8 @@ func (t *Tracker) reconcileSlices(sp *namespace, v *service, pods []*pod) {
 	t.publishChanges(sp, v, before)
 }
 
-// updateInPlace is the fast path for a pod whose endpoints stay in their slices, as when its readiness changes. It visits no
-// other slice. If it returns false, it has published nothing.
+// updateInPlace is the fast path for a pod whose endpoints stay in their slices, as when its readiness changes. It
+// visits no other slice. If it returns false, it has published nothing.
 func (t *Tracker) updateInPlace(v *service, p *pod) bool {
 	edited := make([]*managedSlice, 0, 2)
 	for _, ipv6 := range [2]bool{false, true} {
@@ -345,8 +346,8 @@ func (v *service) findEmptySlice(ipv6 bool) *managedSlice {
 	return nil
 }
 
-// reconcilePlaceholders deletes empty slices, except that a family without endpoints keeps or gets one placeholder without
-// ports.
+// reconcilePlaceholders deletes empty slices, except that a family without endpoints keeps or gets one placeholder
+// without ports.
 func (t *Tracker) reconcilePlaceholders(sp *namespace, v *service) {
 	var full [2]bool
 	for _, sl := range v.slices {
@@ -358,7 +359,8 @@ func (t *Tracker) reconcilePlaceholders(sp *namespace, v *service) {
 	if v.hasSelector {
 		need = [2]bool{v.family[0] && !full[0], v.family[1] && !full[1]}
 		if v.anyFamily && !full[0] && !full[1] {
-			f := boolToInt(v.findEmptySlice(true) != nil && v.findEmptySlice(false) == nil) // IPv4, unless only an IPv6 slice exists
+			// IPv4, unless only an IPv6 slice exists.
+			f := boolToInt(v.findEmptySlice(true) != nil && v.findEmptySlice(false) == nil)
 			need[f] = true
 		}
 	}
@@ -464,7 +466,8 @@ func (t *Tracker) deleteManagedSlice(sp *namespace, sl *managedSlice) {
 	}
 }
 
-// generateSliceName generates a name as Kubernetes does, the service's name with a random-looking suffix, but deterministically.
+// generateSliceName generates a name as Kubernetes does, the service's name with a random-looking suffix, but
+// deterministically.
 func (t *Tracker) generateSliceName(sp *namespace, v *service) string {
 	const letters = "bcdfghjklmnpqrstvwxz2456789"
 	for {
@@ -485,13 +488,17 @@ func (t *Tracker) generateSliceName(sp *namespace, v *service) string {
 	}
 }
 
-// resolvePorts resolves a service's target ports on a pod, omitting named ports that the pod lacks. p may be nil if no port
-// is named.
+// resolvePorts resolves a service's target ports on a pod, omitting named ports that the pod lacks. p may be nil if no
+// port is named.
 func resolvePorts(ports []clusterparts.ServicePort, p *pod) portSet {
 	s := portSet{list: make([]clusterparts.EndpointPort, 0, len(ports))}
 	for _, sp := range ports {
-		e := clusterparts.EndpointPort{Name: sp.Name, Protocol: cmp.Or(sp.Protocol, clusterparts.TCP), Port: sp.TargetPort,
-			AppProtocol: sp.AppProtocol}
+		e := clusterparts.EndpointPort{
+			Name:        sp.Name,
+			Protocol:    cmp.Or(sp.Protocol, clusterparts.TCP),
+			Port:        sp.TargetPort,
+			AppProtocol: sp.AppProtocol,
+		}
 		if e.Port == 0 {
 			e.Port = sp.Port
 			if sp.TargetName != "" {
@@ -520,7 +527,8 @@ func portSetKey(ports []clusterparts.EndpointPort) string {
 	}
 	l := make([]string, len(ports))
 	for i, p := range ports {
-		l[i] = p.Name + " " + string(cmp.Or(p.Protocol, clusterparts.TCP)) + " " + strconv.Itoa(int(p.Port)) + " " + p.AppProtocol
+		l[i] = p.Name + " " + string(cmp.Or(p.Protocol, clusterparts.TCP)) + " " + strconv.Itoa(int(p.Port)) + " " +
+			p.AppProtocol
 	}
 	slices.Sort(l)
 	return strings.Join(l, "\n")

@@ -262,7 +262,12 @@ func TestRefusedValueKeepsTheLastGoodOne(t *testing.T) {
 	if err := tr.SetPod(pod); err == nil {
 		t.Error("a pod with an invalid address was taken")
 	}
-	slice := clusterparts.EndpointSlice{Namespace: "default", Name: good.Slices[0].Name, Service: "web", ManagedBy: "me"}
+	slice := clusterparts.EndpointSlice{
+		Namespace: "default",
+		Name:      good.Slices[0].Name,
+		Service:   "web",
+		ManagedBy: "me",
+	}
 	if err := tr.SetSlice(slice); err == nil {
 		t.Error("a slice with the name of the tracker's own was taken")
 	}
@@ -296,8 +301,12 @@ func TestInvalidFieldsDoNotFreezeRunningPod(t *testing.T) {
 	must(t, errors.Join(tr.SetService(webService()), tr.SetPod(p), tr.Sync(0)))
 	p.Node, p.Ready, p.Hostname, p.Labels["note"] = "n", false, "Not A Label", "x y"
 	must(t, tr.SetPod(p))
-	must(t, tr.SetNode(clusterparts.Node{Name: "n", Labels: clusterparts.Labels{clusterparts.LabelZone: "z", "note": "x y"}}))
-	if e := tr.get(t, "default/web").Slices[0].Endpoints[0]; e.Ready || e.Zone != "z" || tr.Stats().Unread != 2 || p.Labels["note"] == "" {
+	must(t, tr.SetNode(clusterparts.Node{
+		Name:   "n",
+		Labels: clusterparts.Labels{clusterparts.LabelZone: "z", "note": "x y"},
+	}))
+	e := tr.get(t, "default/web").Slices[0].Endpoints[0]
+	if e.Ready || e.Zone != "z" || tr.Stats().Unread != 2 || p.Labels["note"] == "" {
 		t.Errorf("%+v, %+v, the caller's labels: %v", e, tr.Stats(), p.Labels)
 	}
 	pending := p

@@ -72,7 +72,8 @@ func readGraph(tree fs.FS, files []string) (graph, error) {
 	for _, file := range files {
 		dir := path.Dir(file)
 		isProgram, _ := path.Match(releasesDir+"/*/programs/*", dir)
-		if path.Ext(file) != ".go" || strings.HasPrefix(dir, "bench/peers/") || strings.Contains("/"+file, "/testdata/") && !isProgram {
+		if path.Ext(file) != ".go" || strings.HasPrefix(dir, "bench/peers/") ||
+			strings.Contains("/"+file, "/testdata/") && !isProgram {
 			continue
 		}
 		source, err := fs.ReadFile(tree, file)

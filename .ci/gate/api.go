@@ -20,7 +20,9 @@ const (
 )
 
 // userModules are the folders of the modules that users fetch.
-var userModules = []string{".", "prom", "raftstore/etcdapi", "cluster/container", "cluster/csi", "cluster/wireguard", "cluster/apiserver"}
+var userModules = []string{
+	".", "prom", "raftstore/etcdapi", "cluster/container", "cluster/csi", "cluster/wireguard", "cluster/apiserver",
+}
 
 // checkAPI prints each change that would break a program written against a release, and fails if there is one.
 func checkAPI(out io.Writer) error {
@@ -91,7 +93,8 @@ func pinAPI(out io.Writer, release string, dirs []string) error {
 		}
 	}
 	for _, file := range slices.Sorted(maps.Keys(files)) {
-		if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, files[file], 0o644)); err != nil {
+		err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, files[file], 0o644))
+		if err != nil {
 			return err
 		}
 		fmt.Fprintln(out, file)
@@ -147,7 +150,9 @@ func loadPublicPackages() (map[string]*publicPackage, error) {
 			exports[p.ImportPath] = p.Export
 		}
 		fset, world := token.NewFileSet(), map[string]*types.Package{}
-		compiled := importer.ForCompiler(fset, "gc", func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) })
+		compiled := importer.ForCompiler(fset, "gc", func(path string) (io.ReadCloser, error) {
+			return os.Open(exports[path])
+		})
 		for path := range exports {
 			world[path], err = compiled.Import(path)
 			if err != nil {

@@ -21,14 +21,15 @@ var (
 	// No bubble holds the kernel or another process.
 	outsideBubbles = regexp.MustCompile(`^(nstest\.\w+|sitetest\.\w+|netns\.\w+|exec\.Command\w*|net\.(Listen|Dial)(Packet|Timeout|TCP|UDP|Unix)?|httptest\.New\w*Server)$`)
 
-	// What reads a clock or starts something that does. All that runs in this project is made by a function called Open.
+	// What reads a clock or starts something that does. All that runs in this project is made by a function called
+	// Open.
 	usesClock = regexp.MustCompile(`^(time\.(Now|Since|Until|Sleep|After|AfterFunc|Tick|NewTimer|NewTicker)|context\.With(Timeout|Deadline)\w*|` +
 		`\w+test\.\w+|\w*\.?(Open|Local|Listen|Dial|Run|Follow)\w*)$`)
 	usesNoClock = regexp.MustCompile(`^((os)?\.Open\w*|[tbf]?\.Run|(fs|io)test\.\w+)$`)
 )
 
-// printClocks prints three words for a package: a pattern for the tests that cannot depend on the load of the machine, the number
-// of the others, and whether any test has a bubble of testing/synctest.
+// printClocks prints three words for a package: a pattern for the tests that cannot depend on the load of the machine,
+// the number of the others, and whether any test has a bubble of testing/synctest.
 func printClocks(out io.Writer, dir fs.FS) error {
 	p, err := readTests(dir)
 	if err != nil {
@@ -114,13 +115,15 @@ func (p *testPackage) addReferences(from string, n ast.Node) {
 
 // mayUseRealClock is false for a test that stays in bubbles, and for one that only computes.
 func (p *testPackage) mayUseRealClock(test string) bool {
-	// Methods of different types share names. So a bubble counts only if functions lead to it, and a clock if anything does.
+	// Methods of different types share names. So a bubble counts only if functions lead to it, and a clock if anything
+	// does.
 	all, direct := p.reachable(test, true), p.reachable(test, false)
 	if direct["synctest.Test"] {
 		all = direct
 	}
 	for name := range all {
-		if outsideBubbles.MatchString(name) || !direct["synctest.Test"] && usesClock.MatchString(name) && !usesNoClock.MatchString(name) {
+		if outsideBubbles.MatchString(name) ||
+			!direct["synctest.Test"] && usesClock.MatchString(name) && !usesNoClock.MatchString(name) {
 			return true
 		}
 	}

@@ -7,11 +7,12 @@ import (
 	"slices"
 )
 
-// incompatibleChanges lists what a program that compiles against old would miss in now. world has the present packages by path.
+// incompatibleChanges lists what a program that compiles against old would miss in now. world has the present packages
+// by path.
 //
-// The rules are those of apidiff, which cannot be used itself because it takes a type that moves to another package for a
-// different type, whatever alias it leaves. Here a released type is what its released name denotes today, and that type must
-// still have the released fields and methods.
+// The rules are those of apidiff, which cannot be used itself because it takes a type that moves to another package for
+// a different type, whatever alias it leaves. Here a released type is what its released name denotes today, and that
+// type must still have the released fields and methods.
 func incompatibleChanges(old, now *types.Package, world map[string]*types.Package) []string {
 	c := &comparison{old: old, world: world, successors: map[*types.TypeName]types.Type{}}
 	for _, name := range old.Scope().Names() {
@@ -40,7 +41,8 @@ func (c *comparison) report(subject, format string, args ...any) {
 
 func (c *comparison) requireSame(subject string, old, now types.Type) {
 	if !c.same(old, now) {
-		c.report(subject, "changed from %s to %s", types.TypeString(old, (*types.Package).Name), types.TypeString(now, (*types.Package).Name))
+		c.report(subject, "changed from %s to %s",
+			types.TypeString(old, (*types.Package).Name), types.TypeString(now, (*types.Package).Name))
 	}
 }
 
@@ -87,7 +89,9 @@ func (c *comparison) same(old, now types.Type) bool {
 		return ok && old.Dir() == now.Dir() && c.same(old.Elem(), now.Elem())
 	case *types.Tuple:
 		now, ok := now.(*types.Tuple)
-		return ok && pairwise(old.Len(), now.Len(), func(i int) bool { return c.same(old.At(i).Type(), now.At(i).Type()) })
+		return ok && pairwise(old.Len(), now.Len(), func(i int) bool {
+			return c.same(old.At(i).Type(), now.At(i).Type())
+		})
 	case *types.Signature:
 		now, ok := now.(*types.Signature)
 		return ok && old.Variadic() == now.Variadic() && c.sameTypeParams(old.TypeParams(), now.TypeParams()) &&
@@ -96,7 +100,8 @@ func (c *comparison) same(old, now types.Type) bool {
 		now, ok := now.(*types.Struct)
 		return ok && pairwise(old.NumFields(), now.NumFields(), func(i int) bool {
 			a, b := old.Field(i), now.Field(i)
-			return a.Name() == b.Name() && a.Embedded() == b.Embedded() && old.Tag(i) == now.Tag(i) && c.same(a.Type(), b.Type())
+			return a.Name() == b.Name() && a.Embedded() == b.Embedded() && old.Tag(i) == now.Tag(i) &&
+				c.same(a.Type(), b.Type())
 		})
 	case *types.Interface:
 		now, ok := now.(*types.Interface)
@@ -127,7 +132,9 @@ func pairwise(n, m int, same func(i int) bool) bool {
 }
 
 func (c *comparison) sameTypeParams(old, now *types.TypeParamList) bool {
-	return pairwise(old.Len(), now.Len(), func(i int) bool { return c.same(old.At(i).Constraint(), now.At(i).Constraint()) })
+	return pairwise(old.Len(), now.Len(), func(i int) bool {
+		return c.same(old.At(i).Constraint(), now.At(i).Constraint())
+	})
 }
 
 // sameTypeSet compares what two interfaces demand besides methods.
@@ -135,21 +142,26 @@ func (c *comparison) sameTypeSet(old, now *types.Interface) bool {
 	if old.IsMethodSet() || now.IsMethodSet() {
 		return old.IsMethodSet() == now.IsMethodSet()
 	}
-	return pairwise(old.NumEmbeddeds(), now.NumEmbeddeds(), func(i int) bool { return c.same(old.EmbeddedType(i), now.EmbeddedType(i)) })
+	return pairwise(old.NumEmbeddeds(), now.NumEmbeddeds(), func(i int) bool {
+		return c.same(old.EmbeddedType(i), now.EmbeddedType(i))
+	})
 }
 
 func (c *comparison) sameNamed(old *types.Named, now types.Type) bool {
 	if args := old.TypeArgs(); args.Len() > 0 {
 		now, ok := now.(*types.Named)
 		return ok && c.sameNamed(old.Origin(), now.Origin()) &&
-			pairwise(args.Len(), now.TypeArgs().Len(), func(i int) bool { return c.same(args.At(i), now.TypeArgs().At(i)) })
+			pairwise(args.Len(), now.TypeArgs().Len(), func(i int) bool {
+				return c.same(args.At(i), now.TypeArgs().At(i))
+			})
 	}
 	name := old.Obj()
 	if name.Pkg() == nil { // error, comparable
 		return types.Identical(old, now)
 	}
 	if c.successors[name] == nil {
-		// A type that users cannot name is whatever stands in its place. One of another public package is compared there.
+		// A type that users cannot name is whatever stands in its place. One of another public package is compared
+		// there.
 		nameable := name.Exported() && isPublic(name.Pkg().Path())
 		c.successors[name] = now
 		if nameable {
@@ -266,7 +278,8 @@ func (c *comparison) compareInterfaces(subject string, old *types.Interface, now
 		return
 	}
 	methods := slices.Collect(old.Methods())
-	if slices.ContainsFunc(methods, func(m *types.Func) bool { return !m.Exported() }) { // only its own package implements it
+	if slices.ContainsFunc(methods, func(m *types.Func) bool { return !m.Exported() }) {
+		// Only its own package implements it.
 		return
 	}
 	for method := range after.Methods() {

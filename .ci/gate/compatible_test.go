@@ -97,7 +97,10 @@ func TestTypesMoveBehindAliases(t *testing.T) {
 		})
 	}
 	t.Run("a copy instead of an alias", func(t *testing.T) {
-		now := []string{"package runner" + moved, `package cluster; import "runner"` + moved + `type Config struct { Run func(*runner.Running) error }`}
+		now := []string{
+			"package runner" + moved,
+			`package cluster; import "runner"` + moved + `type Config struct { Run func(*runner.Running) error }`,
+		}
 		expectChanges(t, changesOf(t, "cluster", old, now), "Config.Run: changed")
 	})
 }

@@ -39,8 +39,8 @@ func readReleases() (map[string][]*types.Package, error) {
 	return releases, nil
 }
 
-// decodeExport reads what `apidiff -w` writes, packed with gzip: a line with the import path and then the export data, or,
-// with -m, a zip file of a module's export data.
+// decodeExport reads what `apidiff -w` writes, packed with gzip: a line with the import path and then the export data,
+// or, with -m, a zip file of a module's export data.
 func decodeExport(packed []byte) ([]*types.Package, error) {
 	unpacked, err := gzip.NewReader(bytes.NewReader(packed))
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 	"strings"
 )
 
-// event is a line of go test -json. In a file of results, the Output of a skipped test is its reason, and that of a failed
-// one an excerpt.
+// event is a line of go test -json. In a file of results, the Output of a skipped test is its reason, and that of a
+// failed one an excerpt.
 type event struct{ Action, Package, Test, Output string }
 
 var (
@@ -25,7 +25,8 @@ var (
 	logPrefix = regexp.MustCompile(`(?m)^\s+[\w.-]+\.go:\d+: `)
 	// crash begins what the runtime or the race detector has to say.
 	crash = regexp.MustCompile(`^(panic: |fatal error: |SIG[A-Z]+: |WARNING: DATA RACE)|ThreadSanitizer`)
-	// lacksTool matches exec.ErrNotFound, the same in a test's own words, and a machine on which no kernel test can run.
+	// lacksTool matches exec.ErrNotFound, the same in a test's own words, and a machine on which no kernel test can
+	// run.
 	lacksTool = regexp.MustCompile(`(?i)executable file not found|\bexec: .*no such file|\b(not |un)installed|\binstall \w|no (network|mount) namespace can be made`)
 )
 
@@ -34,10 +35,13 @@ func report(out io.Writer, in io.Reader, resultsFile string) error {
 	var results []event
 	pending := map[string]map[string][]byte{} // output by package and test
 	flush := func(pkg string, hasFailed bool) {
-		for _, test := range slices.Backward(slices.Sorted(maps.Keys(pending[pkg]))) { // the package's own lines come last
+		for _, test := range slices.Backward(slices.Sorted(maps.Keys(pending[pkg]))) {
+			// The package's own lines come last.
 			fmt.Fprintf(out, "%s", pending[pkg][test])
 			// A crash ends no test, and a package can fail outside of all its tests.
-			if hasFailed && (test != "" || !slices.ContainsFunc(results, func(e event) bool { return e.Package == pkg && e.Action == "fail" })) {
+			if hasFailed && (test != "" || !slices.ContainsFunc(results, func(e event) bool {
+				return e.Package == pkg && e.Action == "fail"
+			})) {
 				results = append(results, event{"fail", pkg, test, excerpt(string(pending[pkg][test]))})
 			}
 		}
@@ -108,7 +112,8 @@ func appendResults(resultsFile string, events []event) error {
 	return errors.Join(err, file.Close())
 }
 
-// summarize counts a test once for each file, by its last result there. Failures come last, since a log may keep only its end.
+// summarize counts a test once for each file, by its last result there. Failures come last, since a log may keep only
+// its end.
 func summarize(out io.Writer, resultsFiles []string, inCI bool) error {
 	counts, skips := map[string]int{}, map[string]bool{} // whether the skip lacks a tool
 	var failures []string

@@ -27,7 +27,8 @@ func TestReport(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	events, _ := exec.CommandContext(t.Context(), "go", "test", "-C", dir, "-vet=off", "-json", "./...").CombinedOutput()
+	events, _ := exec.CommandContext(t.Context(), "go", "test", "-C", dir, "-vet=off", "-json",
+		"./...").CombinedOutput()
 	results := filepath.Join(dir, "results")
 	var out strings.Builder
 	if err := report(&out, bytes.NewReader(append(events, "no JSON\n"...)), results); err != nil {
@@ -37,8 +38,10 @@ func TestReport(t *testing.T) {
 		t.Errorf("outside CI: %v", err)
 	}
 	for _, want := range []string{
-		"ok  \tm/good\t", "FAIL\tm/bad\t", "--- FAIL: TestFails/sub", "loud", "panic: in a goroutine", "undefined: missing", "no JSON\n",
-		"\nskipped m/good TestLong: only by night\n", "\nskipped m/good TestTool: exec: ", "\n1 passed, 4 failed, 2 skipped\n",
+		"ok  \tm/good\t", "FAIL\tm/bad\t", "--- FAIL: TestFails/sub", "loud", "panic: in a goroutine",
+		"undefined: missing", "no JSON\n",
+		"\nskipped m/good TestLong: only by night\n", "\nskipped m/good TestTool: exec: ",
+		"\n1 passed, 4 failed, 2 skipped\n",
 		"\nfailed m/bad TestCrashes\npanic: in a goroutine", "\nfailed m/broken \n", "\nfailed m/bad TestFails/sub\n",
 	} {
 		if !strings.Contains(out.String(), want) {
@@ -50,7 +53,8 @@ func TestReport(t *testing.T) {
 			t.Errorf("%q is in\n%s", unwanted, &out)
 		}
 	}
-	if err := summarize(&out, []string{results}, true); err == nil || !strings.Contains(err.Error(), "TestTool") || strings.Contains(err.Error(), "TestLong") {
+	if err := summarize(&out, []string{results}, true); err == nil || !strings.Contains(err.Error(), "TestTool") ||
+		strings.Contains(err.Error(), "TestLong") {
 		t.Errorf("in CI: %v", err)
 	}
 }

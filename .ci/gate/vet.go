@@ -14,8 +14,8 @@ import (
 	"golang.org/x/tools/go/packages"
 )
 
-// vetFor does what go vet does for another system, given as GOOS/GOARCH, to the packages that the patterns name in dir. It reads
-// the imports from source, where go vet would compile them all for that system.
+// vetFor does what go vet does for another system, given as GOOS/GOARCH, to the packages that the patterns name in dir.
+// It reads the imports from source, where go vet would compile them all for that system.
 func vetFor(out io.Writer, dir, target string, patterns []string) error {
 	goos, goarch, _ := strings.Cut(target, "/")
 	loaded, err := packages.Load(&packages.Config{

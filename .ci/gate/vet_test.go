@@ -19,7 +19,11 @@ func TestVetSeesTheFilesOfTheOtherSystem(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for target, want := range map[string]string{"linux/arm64": "", "darwin/arm64": "self-assignment", "windows/amd64": "undefined: name"} {
+	for target, want := range map[string]string{
+		"linux/arm64":   "",
+		"darwin/arm64":  "self-assignment",
+		"windows/amd64": "undefined: name",
+	} {
 		var out strings.Builder
 		err := vetFor(&out, dir, target, []string{"."})
 		if (err == nil) != (want == "") || !strings.Contains(out.String(), want) {

@@ -1,5 +1,5 @@
-// Package contender holds the workloads shared by the programs that bench runs, ours and the peers'. Each program runs one
-// workload in its own process and writes its figures to a file, so that its output can be counted as log volume.
+// Package contender holds the workloads shared by the programs that bench runs, ours and the peers'. Each program runs
+// one workload in its own process and writes its figures to a file, so that its output can be counted as log volume.
 package contender
 
 import (
@@ -128,8 +128,11 @@ func fillKeys(ctx context.Context, c Cluster) error {
 }
 
 // onCluster starts and prepares a cluster, then reports the operations per second of each turn of DURATION.
-func onCluster(start func(ctx context.Context, dir string) (Cluster, error), prepare func(context.Context, Cluster) error,
-	do func(ctx context.Context, c Cluster, client, i int) error) Work {
+func onCluster(
+	start func(ctx context.Context, dir string) (Cluster, error),
+	prepare func(context.Context, Cluster) error,
+	do func(ctx context.Context, c Cluster, client, i int) error,
+) Work {
 	return func(ctx context.Context, args []string) (Figures, error) {
 		var c Cluster
 		var from []int // each client's next operation
@@ -151,8 +154,13 @@ func onCluster(start func(ctx context.Context, dir string) (Cluster, error), pre
 	}
 }
 
-// inTurns calls start, runs turn as Turns does, and finally calls stop, even after a failure. args are CLIENTS DURATION DIR.
-func inTurns(args []string, start func(dir string) (stop func() error, err error), turn func(clients int, d time.Duration) (float64, error)) (_ Figures, err error) {
+// inTurns calls start, runs turn as Turns does, and finally calls stop, even after a failure. args are CLIENTS DURATION
+// DIR.
+func inTurns(
+	args []string,
+	start func(dir string) (stop func() error, err error),
+	turn func(clients int, d time.Duration) (float64, error),
+) (_ Figures, err error) {
 	if len(args) != 3 {
 		return Figures{}, errors.New("want CLIENTS DURATION DIR")
 	}
@@ -171,8 +179,8 @@ func inTurns(args []string, start func(dir string) (stop func() error, err error
 	return Figures{}, Turns(func() (float64, error) { return turn(clients, d) })
 }
 
-// Turns calls turn to warm up, and once more for each line on standard input. After each turn it prints the figure. It ends with
-// the input.
+// Turns calls turn to warm up, and once more for each line on standard input. After each turn it prints the figure. It
+// ends with the input.
 func Turns(turn func() (float64, error)) error {
 	for lines := bufio.NewScanner(Input); ; {
 		f, err := turn()
@@ -194,8 +202,8 @@ var (
 	Output io.Writer = os.Stdout
 )
 
-// measureRate calls do in a loop from len(from) goroutines for d, and returns calls per second. Any failed call fails the
-// measurement.
+// measureRate calls do in a loop from len(from) goroutines for d, and returns calls per second. Any failed call fails
+// the measurement.
 func measureRate(ctx context.Context, d time.Duration, from []int, do func(client, i int) error) (float64, error) {
 	var done atomic.Int64
 	errs := make([]error, len(from))

@@ -59,7 +59,10 @@ func TestTurns(t *testing.T) { synctest.Test(t, testTurns) }
 
 func testTurns(t *testing.T) {
 	defer func(r io.Reader, w io.Writer) { Input, Output = r, w }(Input, Output)
-	for name, load := range map[string]func(func(context.Context, string) (Cluster, error)) Work{"puts": Puts, "gets": Gets} {
+	for name, load := range map[string]func(func(context.Context, string) (Cluster, error)) Work{
+		"puts": Puts,
+		"gets": Gets,
+	} {
 		s := &store{kv: map[string][]byte{}}
 		start := func(_ context.Context, dir string) (Cluster, error) {
 			if dir != "DIR" {
@@ -96,7 +99,9 @@ func TestFailuresCount(t *testing.T) { synctest.Test(t, testFailuresCount) }
 
 func testFailuresCount(t *testing.T) {
 	s := &store{kv: map[string][]byte{}, failEvery: 1000}
-	_, err := Puts(func(context.Context, string) (Cluster, error) { return s, nil })(t.Context(), []string{"4", "1s", ""})
+	_, err := Puts(func(context.Context, string) (Cluster, error) {
+		return s, nil
+	})(t.Context(), []string{"4", "1s", ""})
 	if !errors.Is(err, errStore) || !s.closed {
 		t.Errorf("a failure is not told: %v", err)
 	}

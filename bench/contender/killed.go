@@ -27,8 +27,8 @@ type Node interface {
 const nodes = 3
 
 // Killed measures how long a put through another node takes after the leader is killed, in milliseconds. Each node is a
-// child process that runs the workload "node"; the killed one is restarted after the turn. The arguments are those of Puts.
-// CLIENTS must be 1, and a turn is one kill, however long it takes.
+// child process that runs the workload "node"; the killed one is restarted after the turn. The arguments are those of
+// Puts. CLIENTS must be 1, and a turn is one kill, however long it takes.
 func Killed(ctx context.Context, args []string) (Figures, error) {
 	k := &failoverCluster{}
 	return inTurns(args, func(dir string) (func() error, error) { return k.close, k.start(ctx, dir) },
@@ -40,8 +40,8 @@ func Killed(ctx context.Context, args []string) (Figures, error) {
 		})
 }
 
-// OneNode is the workload "node": it starts one node and runs commands from standard input. Its arguments are INDEX DIR,
-// three peer addresses and three client addresses.
+// OneNode is the workload "node": it starts one node and runs commands from standard input. Its arguments are INDEX
+// DIR, three peer addresses and three client addresses.
 func OneNode(start func(ctx context.Context, dir string, index int, peers, clients []string) (Node, error)) Work {
 	return func(ctx context.Context, args []string) (_ Figures, err error) {
 		if len(args) != 2+2*nodes {
@@ -127,7 +127,12 @@ func (k *failoverCluster) start(ctx context.Context, dir string) error {
 }
 
 func (k *failoverCluster) spawn(ctx context.Context, i int) error {
-	args := append([]string{"node", filepath.Join(k.dir, fmt.Sprint("figures", i)), strconv.Itoa(i), filepath.Join(k.dir, strconv.Itoa(i))}, k.addrs...)
+	args := append([]string{
+		"node",
+		filepath.Join(k.dir, fmt.Sprint("figures", i)),
+		strconv.Itoa(i),
+		filepath.Join(k.dir, strconv.Itoa(i)),
+	}, k.addrs...)
 	p := &nodeProcess{cmd: exec.CommandContext(ctx, os.Args[0], args...)}
 	tell, err1 := p.cmd.StdinPipe()
 	told, err2 := p.cmd.StdoutPipe()

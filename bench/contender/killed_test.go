@@ -38,7 +38,8 @@ func TestOneNode(t *testing.T) {
 	}
 	var told strings.Builder
 	Input, Output = strings.NewReader("leads\nput\nleads\nnonsense\nput\n"), &told
-	if _, err := OneNode(start)(t.Context(), []string{"1", "DIR", "a", "b", "c", "x", "y", "z"}); err != nil || !l.closed || l.puts != 2 {
+	_, err := OneNode(start)(t.Context(), []string{"1", "DIR", "a", "b", "c", "x", "y", "z"})
+	if err != nil || !l.closed || l.puts != 2 {
 		t.Errorf("%v, %+v", err, l)
 	}
 	if got := strings.Fields(told.String()); strings.Join(got, " ") != "no yes yes no yes" {

@@ -15,8 +15,8 @@ type Leaser interface {
 	KeepAlive(ctx context.Context, id int64) error // once
 }
 
-// KeepAlives measures the rate at which many clients renew 10,000 leases one at a time, in turns; its arguments are those of
-// Puts.
+// KeepAlives measures the rate at which many clients renew 10,000 leases one at a time, in turns; its arguments are
+// those of Puts.
 func KeepAlives(start func(ctx context.Context, dir string) (Leaser, error)) Work {
 	return func(ctx context.Context, args []string) (Figures, error) {
 		ids := make([]int64, 10_000)

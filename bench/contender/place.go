@@ -29,13 +29,19 @@ var PlaceKinds = []string{"identical", "shapes", "different", "spread", "apart",
 
 // PlaceNodeOf is the i-th node, with 4 to 64 cores.
 func PlaceNodeOf(i int) PlaceNode {
-	return PlaceNode{Name: fmt.Sprintf("node-%05d", i), Zone: fmt.Sprint("zone-", i%3), Disk: []string{"ssd", "hdd"}[i/4%2], Taint: i/8%4 == 0,
-		CPU: []int64{4_000, 16_000, 32_000, 64_000}[i%4], Memory: []int64{32, 64, 128, 256}[i%4] << 30}
+	return PlaceNode{
+		Name:   fmt.Sprintf("node-%05d", i),
+		Zone:   fmt.Sprint("zone-", i%3),
+		Disk:   []string{"ssd", "hdd"}[i/4%2],
+		Taint:  i/8%4 == 0,
+		CPU:    []int64{4_000, 16_000, 32_000, 64_000}[i%4],
+		Memory: []int64{32, 64, 128, 256}[i%4] << 30,
+	}
 }
 
-// PlacePodOf returns the i-th pod of a kind. The kinds are: all identical; 100 shapes; all different; 100 apps with zone
-// spread, or with host anti-affinity; 100 shapes that select a disk type, half of which tolerate the taint; and 1,000
-// classes that mix all these.
+// PlacePodOf returns the i-th pod of a kind. The kinds are: all identical; 100 shapes; all different; 100 apps with
+// zone spread, or with host anti-affinity; 100 shapes that select a disk type, half of which tolerate the taint; and
+// 1,000 classes that mix all these.
 func PlacePodOf(kind string, i int) PlacePod {
 	p := PlacePod{Name: fmt.Sprintf("pod-%07d", i), App: "a", CPU: 100, Memory: 500 << 20}
 	switch shape := int64(i * 37 % 100); kind {

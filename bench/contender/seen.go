@@ -11,8 +11,8 @@ import (
 // Seer is a Cluster whose puts can be seen at another node.
 type Seer interface {
 	Cluster
-	// See sends the key of each put, in order, when it reaches a node other than the one that Put calls. No put made after
-	// See returns is missed. The channel is closed when ctx ends.
+	// See sends the key of each put, in order, when it reaches a node other than the one that Put calls. No put made
+	// after See returns is missed. The channel is closed when ctx ends.
 	See(ctx context.Context) (<-chan string, error)
 }
 

@@ -29,9 +29,10 @@ const ManyChanges = 5
 
 // DataPlane holds the results of one run of a data plane.
 type DataPlane struct {
-	FullMS    float64 `json:"full_ms"`    // programming all services into the kernel
-	ChangeMS  float64 `json:"change_ms"`  // replacing one endpoint of one service: p50
-	ChangesMS float64 `json:"changes_ms"` // replacing one endpoint in each of 1,000 services at once: p50 of ManyChanges
+	FullMS   float64 `json:"full_ms"`   // programming all services into the kernel
+	ChangeMS float64 `json:"change_ms"` // replacing one endpoint of one service: p50
+	// Replacing one endpoint in each of 1,000 services at once: p50 of ManyChanges.
+	ChangesMS float64 `json:"changes_ms"`
 }
 
 // Tracking holds the results of one run of an endpoint tracker.
@@ -57,9 +58,9 @@ func TrackedPodAddr(number int) netip.Addr {
 // TrackedNode is the name of a pod's node, one of 100.
 func TrackedNode(number int) string { return fmt.Sprintf("node-%02d", number%100) }
 
-// PodLife returns a random sequence of single-pod changes to a service, which starts with ready pods numbered from 0. Pods
-// are created, become ready, fail, recover, terminate and are deleted. The service repeatedly grows to twice its size and
-// shrinks to half.
+// PodLife returns a random sequence of single-pod changes to a service, which starts with ready pods numbered from 0.
+// Pods are created, become ready, fail, recover, terminate and are deleted. The service repeatedly grows to twice its
+// size and shrinks to half.
 func PodLife(seed uint64, pods, changes int) []TrackedPod {
 	r := rand.New(rand.NewPCG(seed, 0))
 	live, next, grows := make([]TrackedPod, pods), pods, true

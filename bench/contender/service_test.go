@@ -16,7 +16,8 @@ func TestPodLife(t *testing.T) {
 	for i, p := range PodLife(7, pods, 10_000) {
 		old, there := live[p.Number]
 		switch {
-		case !there && (p.Number < pods || p.Ready || p.Terminating || p.Gone), there && old == p, old.Terminating && !p.Terminating:
+		case !there && (p.Number < pods || p.Ready || p.Terminating || p.Gone), there && old == p, old.Terminating &&
+			!p.Terminating:
 			t.Fatalf("change %d: %+v became %+v", i, old, p)
 		case p.Gone:
 			delete(live, p.Number)
@@ -28,7 +29,8 @@ func TestPodLife(t *testing.T) {
 	if least > pods/2 || most < 2*pods || most > 3*pods {
 		t.Errorf("between %d and %d pods", least, most)
 	}
-	if !reflect.DeepEqual(PodLife(7, pods, 100), PodLife(7, pods, 100)) || reflect.DeepEqual(PodLife(7, pods, 100), PodLife(8, pods, 100)) {
+	if !reflect.DeepEqual(PodLife(7, pods, 100), PodLife(7, pods, 100)) ||
+		reflect.DeepEqual(PodLife(7, pods, 100), PodLife(8, pods, 100)) {
 		t.Error("the seed does not decide")
 	}
 }

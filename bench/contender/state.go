@@ -90,7 +90,8 @@ func putAll(ctx context.Context, c Big, from, to int, key func(i int) int) error
 // OfState measures a store that Fill has filled; its argument is DIR.
 func OfState(start func(ctx context.Context, dir string) (Big, error)) Work {
 	return func(ctx context.Context, args []string) (f Figures, err error) {
-		if err := exec.CommandContext(ctx, "sync").Run(); err != nil { // flush the other contender's writes before measuring
+		if err := exec.CommandContext(ctx, "sync").Run(); err != nil {
+			// Flush the other contender's writes before measuring.
 			return f, err
 		}
 		began := time.Now()
@@ -147,7 +148,11 @@ func (s *State) measureMemory() error {
 
 // gcCPUSeconds returns the CPU time spent on garbage collection.
 func gcCPUSeconds() float64 {
-	m := []metrics.Sample{{Name: "/cpu/classes/gc/mark/dedicated:cpu-seconds"}, {Name: "/cpu/classes/gc/mark/assist:cpu-seconds"}, {Name: "/cpu/classes/gc/mark/idle:cpu-seconds"}}
+	m := []metrics.Sample{
+		{Name: "/cpu/classes/gc/mark/dedicated:cpu-seconds"},
+		{Name: "/cpu/classes/gc/mark/assist:cpu-seconds"},
+		{Name: "/cpu/classes/gc/mark/idle:cpu-seconds"},
+	}
 	metrics.Read(m)
 	return m[0].Value.Float64() + m[1].Value.Float64() + m[2].Value.Float64()
 }
@@ -171,9 +176,11 @@ func measureRanges(ctx context.Context, c Big, n int, bounded bool) (float64, er
 	return ops * float64(n), err
 }
 
-// writeUntilStopped puts keys from 64 clients until stop is closed, and returns how long each put took and the longest time in
-// which none ended.
-func writeUntilStopped(ctx context.Context, c Big, stop <-chan struct{}) (took []time.Duration, gap time.Duration, err error) {
+// writeUntilStopped puts keys from 64 clients until stop is closed, and returns how long each put took and the longest
+// time in which none ended.
+func writeUntilStopped(
+	ctx context.Context, c Big, stop <-chan struct{},
+) (took []time.Duration, gap time.Duration, err error) {
 	var mu sync.Mutex
 	errs := make([]error, stateClients)
 	last := time.Now()

@@ -14,13 +14,13 @@ import (
 // Watched is a Cluster that can be watched.
 type Watched interface {
 	Cluster
-	// Watch calls saw with the value of each put under a prefix, in order, until ctx ends. No put made after Watch returns
-	// is missed.
+	// Watch calls saw with the value of each put under a prefix, in order, until ctx ends. No put made after Watch
+	// returns is missed.
 	Watch(ctx context.Context, prefix string, saw func(value []byte)) error
 }
 
-// WatchOne has CLIENTS watch one key that is put perSecond times a second, and measures the p99 event latency from before
-// the put, in milliseconds. Its other arguments are DURATION DIR. A lost event is an error.
+// WatchOne has CLIENTS watch one key that is put perSecond times a second, and measures the p99 event latency from
+// before the put, in milliseconds. Its other arguments are DURATION DIR. A lost event is an error.
 func WatchOne(perSecond int, start func(ctx context.Context, dir string) (Watched, error)) Work {
 	return watchWorkload(start, func(int) string { return "watched" }, func(int, int) string { return "watched" },
 		func(w *watchers, d time.Duration) (float64, error) { return w.measureLatency(perSecond, d) })
@@ -33,10 +33,11 @@ func WatchMany(perSecond int, start func(ctx context.Context, dir string) (Watch
 		func(w *watchers, d time.Duration) (float64, error) { return w.measureLatency(perSecond, d) })
 }
 
-// WatchRate has CLIENTS watch one key that another client writes as fast as it can, and measures events per second during
-// the writes. All events must arrive eventually.
+// WatchRate has CLIENTS watch one key that another client writes as fast as it can, and measures events per second
+// during the writes. All events must arrive eventually.
 func WatchRate(start func(ctx context.Context, dir string) (Watched, error)) Work {
-	return watchWorkload(start, func(int) string { return "watched" }, func(int, int) string { return "watched" }, (*watchers).measureThroughput)
+	return watchWorkload(start, func(int) string { return "watched" }, func(int, int) string { return "watched" },
+		(*watchers).measureThroughput)
 }
 
 // eventTimeout is how long events may be late.
@@ -58,8 +59,12 @@ type watcher struct {
 	_    [104]byte       // a cache line of its own
 }
 
-func watchWorkload(start func(ctx context.Context, dir string) (Watched, error), prefix func(i int) string, key func(n, clients int) string,
-	turn func(*watchers, time.Duration) (float64, error)) Work {
+func watchWorkload(
+	start func(ctx context.Context, dir string) (Watched, error),
+	prefix func(i int) string,
+	key func(n, clients int) string,
+	turn func(*watchers, time.Duration) (float64, error),
+) Work {
 	return func(ctx context.Context, args []string) (Figures, error) {
 		ctx, stop := context.WithCancel(ctx)
 		defer stop()

@@ -73,7 +73,10 @@ func testWatches(t *testing.T) {
 	defer func(d time.Duration) { eventTimeout = d }(eventTimeout)
 	eventTimeout = 50 * time.Millisecond
 	s := &watchable{store: store{kv: map[string][]byte{}}, saw: map[string][]func([]byte){}, lost: 7}
-	if _, err := WatchOne(500, func(context.Context, string) (Watched, error) { return s, nil })(t.Context(), []string{"20", "40ms", "DIR"}); err == nil {
+	_, err := WatchOne(500, func(context.Context, string) (Watched, error) {
+		return s, nil
+	})(t.Context(), []string{"20", "40ms", "DIR"})
+	if err == nil {
 		t.Error("an event was lost, and nobody noticed")
 	}
 }

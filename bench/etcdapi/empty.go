@@ -37,7 +37,11 @@ func newHeader() *pb.ResponseHeader {
 }
 
 func (s *emptyServer) Range(_ context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
-	return &pb.RangeResponse{Header: newHeader(), Count: 1, Kvs: []*mvccpb.KeyValue{{Key: r.Key, Value: s.value, ModRevision: 2}}}, nil
+	return &pb.RangeResponse{
+		Header: newHeader(),
+		Count:  1,
+		Kvs:    []*mvccpb.KeyValue{{Key: r.Key, Value: s.value, ModRevision: 2}},
+	}, nil
 }
 
 func (s *emptyServer) Put(_ context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {

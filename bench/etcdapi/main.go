@@ -1,5 +1,6 @@
-// Etcdapi is our side of the rows of raftstore-etcdapi, and the empty gRPC server that shows what gRPC itself allows. Both are called
-// through etcd's client, in the way that the peer is. It is a module of its own, so that gRPC stays out of the other rows' programs.
+// Etcdapi is our side of the rows of raftstore-etcdapi, and the empty gRPC server that shows what gRPC itself allows.
+// Both are called through etcd's client, in the way that the peer is. It is a module of its own, so that gRPC stays out
+// of the other rows' programs.
 package main
 
 import (
@@ -24,7 +25,8 @@ func main() {
 		called := func(ctx context.Context, dir string) (contender.Cluster, error) { return connect(ctx, dir, start) }
 		watched := func(ctx context.Context, dir string) (contender.Watched, error) { return connect(ctx, dir, start) }
 		works["puts"+suffix], works["gets"+suffix] = contender.Puts(called), contender.Gets(called)
-		works["watch-one-slowly"+suffix], works["watch-rate"+suffix] = contender.WatchOne(50, watched), contender.WatchRate(watched)
+		works["watch-one-slowly"+suffix] = contender.WatchOne(50, watched)
+		works["watch-rate"+suffix] = contender.WatchRate(watched)
 	}
 	contender.Main(works)
 }
@@ -40,7 +42,12 @@ func startOurs(ctx context.Context, dir string) (addrs []string, stop func() err
 		return err
 	}
 	for i := range 3 {
-		store, err := raftstore.Open(raftstore.Config{Name: fmt.Sprint("n", i), Dir: filepath.Join(dir, fmt.Sprint(i)), BootstrapExpect: 3, Join: join})
+		store, err := raftstore.Open(raftstore.Config{
+			Name:            fmt.Sprint("n", i),
+			Dir:             filepath.Join(dir, fmt.Sprint(i)),
+			BootstrapExpect: 3,
+			Join:            join,
+		})
 		if err != nil {
 			return nil, nil, errors.Join(err, stop())
 		}

@@ -33,7 +33,9 @@ func (r tokenRun) read(volume, name string) string {
 	return string(data)
 }
 
-func withPodTokens(t *testing.T, local cluster.LocalConfig, test func(t *testing.T, l accessLab, next func() tokenRun)) {
+func withPodTokens(
+	t *testing.T, local cluster.LocalConfig, test func(t *testing.T, l accessLab, next func() tokenRun),
+) {
 	synctest.Test(t, func(t *testing.T) {
 		runs := make(chan tokenRun, 100)
 		local.Node.Addons = []cluster.Addon{podtoken.Addon()}
@@ -60,48 +62,60 @@ func withPodTokens(t *testing.T, local cluster.LocalConfig, test func(t *testing
 }
 
 func TestAccessOfPodsIsRenewed(t *testing.T) {
-	withPodTokens(t, cluster.LocalConfig{Node: cluster.Config{Failover: 30 * time.Second}}, func(t *testing.T, l accessLab, next func() tokenRun) {
-		const pods, user = "/api/v1/namespaces/default/pods", "system:serviceaccount:default:default"
-		ca, err := l.Server.CA(t.Context())
-		l.check(err)
-		l.Do("POST", accessMaps, "{metadata: {name: m}, data: {a: old}}")
-		l.Do("POST", "/apis/certificates.k8s.io/v1/clustertrustbundles", fmt.Sprintf("{metadata: {name: b}, spec: {trustBundle: %q}}", ca))
-		pod := l.Do("POST", pods, `{metadata: {name: p}, spec: {containers: [{name: c, image: i}], volumes: [{name: v, projected: {sources: [
+	withPodTokens(t, cluster.LocalConfig{Node: cluster.Config{Failover: 30 * time.Second}},
+		func(t *testing.T, l accessLab, next func() tokenRun) {
+			const pods, user = "/api/v1/namespaces/default/pods", "system:serviceaccount:default:default"
+			ca, err := l.Server.CA(t.Context())
+			l.check(err)
+			l.Do("POST", accessMaps, "{metadata: {name: m}, data: {a: old}}")
+			l.Do("POST", "/apis/certificates.k8s.io/v1/clustertrustbundles",
+				fmt.Sprintf("{metadata: {name: b}, spec: {trustBundle: %q}}", ca))
+			pod := l.Do("POST", pods, `{metadata: {name: p}, spec: {containers: [{name: c, image: i}], volumes: [{name: v, projected: {sources: [
  {serviceAccountToken: {path: t, audience: vault, expirationSeconds: 600}}, {configMap: {name: m}}, {clusterTrustBundle: {name: b, path: b}}]}}]}}`)
-		r := next()
-		expectUser(user, withBearer(l.Client, r.read(podtoken.Volume, "token")))
-		host := l.Get("/api/v1/namespaces/default/services/kubernetes").At("spec.clusterIP")
-		if len(r.Mounts) != 1 || r.Env["KUBERNETES_SERVICE_HOST"] != host || r.read(podtoken.Volume, "ca.crt") != string(ca) || r.read("v", "b") != string(ca) {
-			t.Errorf("it runs as %+v", r.Pod)
-		}
-		l.Do("MERGE", accessMaps+"/m", "data: {a: new}")
-		time.Sleep(11 * time.Minute)
-		review := l.Do("POST", accessTokens, "spec: {audiences: [vault], token: "+r.read("v", "t")+"}")
-		if extra := review.At("status.user.extra"); r.read("v", "a") != "new" || !strings.Contains(extra, pod.At("metadata.uid")) ||
-			!strings.Contains(extra, l.Get("/api/v1/nodes/n1").At("metadata.uid")) {
-			t.Error(r.read("v", "a"), review.Body)
-		}
-		l.check(l.Server.RotateAuthority(t.Context()))
-		time.Sleep(time.Minute)
-		expectUser(user, withBearer(l.Client, r.read(podtoken.Volume, "token")))
-
-		l.Refused(403, "not found", "POST", pods, "{metadata: {name: q}, spec: {serviceAccountName: shy, containers: [{name: c, image: i}]}}")
-		l.Do("POST", accessAccounts, "{metadata: {name: shy}, automountServiceAccountToken: false}")
-		for spec, mounts := range map[string]int{
-			"automountServiceAccountToken: false": 0, "serviceAccountName: shy": 0, "serviceAccountName: shy, automountServiceAccountToken: true": 1,
-		} {
-			l.Do("POST", "/apis/batch/v1/namespaces/default/jobs", "{metadata: {generateName: j}, spec: {template: {spec: {restartPolicy: Never, containers: [{name: c, image: i}], "+spec+"}}}}")
-			if r := next(); len(r.Mounts) != mounts || len(r.VolumeDirs) != mounts {
-				t.Errorf("with %s it has %v", spec, r.VolumeDirs)
+			r := next()
+			expectUser(user, withBearer(l.Client, r.read(podtoken.Volume, "token")))
+			host := l.Get("/api/v1/namespaces/default/services/kubernetes").At("spec.clusterIP")
+			if len(r.Mounts) != 1 || r.Env["KUBERNETES_SERVICE_HOST"] != host ||
+				r.read(podtoken.Volume, "ca.crt") != string(ca) || r.read("v", "b") != string(ca) {
+				t.Errorf("it runs as %+v", r.Pod)
 			}
-		}
-	})
+			l.Do("MERGE", accessMaps+"/m", "data: {a: new}")
+			time.Sleep(11 * time.Minute)
+			review := l.Do("POST", accessTokens, "spec: {audiences: [vault], token: "+r.read("v", "t")+"}")
+			extra := review.At("status.user.extra")
+			if r.read("v", "a") != "new" || !strings.Contains(extra, pod.At("metadata.uid")) ||
+				!strings.Contains(extra, l.Get("/api/v1/nodes/n1").At("metadata.uid")) {
+				t.Error(r.read("v", "a"), review.Body)
+			}
+			l.check(l.Server.RotateAuthority(t.Context()))
+			time.Sleep(time.Minute)
+			expectUser(user, withBearer(l.Client, r.read(podtoken.Volume, "token")))
+
+			l.Refused(403, "not found",
+				"POST", pods,
+				"{metadata: {name: q}, spec: {serviceAccountName: shy, containers: [{name: c, image: i}]}}")
+			l.Do("POST", accessAccounts, "{metadata: {name: shy}, automountServiceAccountToken: false}")
+			for spec, mounts := range map[string]int{
+				"automountServiceAccountToken: false":                         0,
+				"serviceAccountName: shy":                                     0,
+				"serviceAccountName: shy, automountServiceAccountToken: true": 1,
+			} {
+				l.Do("POST", "/apis/batch/v1/namespaces/default/jobs",
+					"{metadata: {generateName: j}, spec: {template: {spec: {restartPolicy: Never, containers: [{name: c, image: i}], "+spec+"}}}}")
+				if r := next(); len(r.Mounts) != mounts || len(r.VolumeDirs) != mounts {
+					t.Errorf("with %s it has %v", spec, r.VolumeDirs)
+				}
+			}
+		})
 }
 
 func TestAccessOfAWorkerIsOnlyForItsPods(t *testing.T) {
 	withPodTokens(t, cluster.LocalConfig{Workers: 2}, func(t *testing.T, l accessLab, next func() tokenRun) {
 		const user = "system:serviceaccount:shop:default"
-		_, err := l.Node("n1").Pods.Put(t.Context(), "shop/p", workload.Pod{StayOnNode: true, NodeSelector: clusterparts.Labels{"kubernetes.io/hostname": "w1"}})
+		_, err := l.Node("n1").Pods.Put(t.Context(), "shop/p", workload.Pod{
+			StayOnNode:   true,
+			NodeSelector: clusterparts.Labels{"kubernetes.io/hostname": "w1"},
+		})
 		l.check(err)
 		r := next()
 		for worker, isOwn := range map[string]bool{"w1": true, "w2": false} {
@@ -126,7 +140,8 @@ func TestAccessOfAWorkerIsOnlyForItsPods(t *testing.T) {
 		_, err = l.Start("w1")
 		l.check(err)
 		r = next()
-		if r.read(podtoken.Volume, "namespace") != "shop" || r.read(podtoken.Volume, "token") != "" || r.Env["KUBERNETES_SERVICE_PORT"] != "443" {
+		if r.read(podtoken.Volume, "namespace") != "shop" || r.read(podtoken.Volume, "token") != "" ||
+			r.Env["KUBERNETES_SERVICE_PORT"] != "443" {
 			t.Errorf("after a reboot it runs as %+v", r.Pod)
 		}
 		l.Heal()

@@ -14,7 +14,10 @@ import (
 )
 
 func bindingOf(user, role string) string {
-	return fmt.Sprintf("{metadata: {name: %s}, subjects: [{kind: User, name: %[1]s}], roleRef: {kind: ClusterRole, name: %s}}", user, role)
+	return fmt.Sprintf(
+		"{metadata: {name: %s}, subjects: [{kind: User, name: %[1]s}], roleRef: {kind: ClusterRole, name: %s}}",
+		user, role,
+	)
 }
 
 // grantRules returns the client of a user who has them everywhere.
@@ -25,7 +28,9 @@ func grantRules(c *servertest.Client, user, rules string) *servertest.Client {
 }
 
 func TestAccessToEachRouteNeedsARole(t *testing.T) {
-	servertest.Run(t, servertest.Config{Server: func(cfg *apiserver.Config) { cfg.Limits = apiserver.Limits{Rate: -1, AnonymousRate: -1} }}, func(t *testing.T, c *servertest.Cluster) {
+	servertest.Run(t, servertest.Config{Server: func(cfg *apiserver.Config) {
+		cfg.Limits = apiserver.Limits{Rate: -1, AnonymousRate: -1}
+	}}, func(t *testing.T, c *servertest.Cluster) {
 		c.Do("POST", accessRBAC+"namespaces/kube-public/rolebindings", bindingOf("neighbour", "cluster-admin"))
 		tried := 0
 		try := func(path, openTo string) {
@@ -60,14 +65,22 @@ func TestAccessToEachRouteNeedsARole(t *testing.T) {
 				}
 			}
 		}
-		for _, path := range []string{"/api", "/apis", "/openapi/v2", "/openapi/v3", "/ui/state.json", "/ui/session.json"} {
+		for _, path := range []string{
+			"/api", "/apis", "/openapi/v2", "/openapi/v3", "/ui/state.json", "/ui/session.json",
+		} {
 			try(path, "GET")
 		}
-		for _, path := range []string{"/.well-known/openid-configuration", "/openid/v1/jwks", "/metrics", "/healthz/x", "/version/x", "//api/v1/secrets"} {
+		for _, path := range []string{
+			"/.well-known/openid-configuration", "/openid/v1/jwks", "/metrics", "/healthz/x", "/version/x",
+			"//api/v1/secrets",
+		} {
 			try(path, "")
 		}
-		// Neither its namespace in the path of a kind without one, nor a path that looks like discovery, gets it further.
-		for _, path := range []string{"/api/v1/namespaces/kube-public/nodes", "/api//v1/secrets", "/apis//v1/secrets", "/api/v1//secrets"} {
+		// Neither its namespace in the path of a kind without one, nor a path that looks like discovery, gets it
+		// further.
+		for _, path := range []string{
+			"/api/v1/namespaces/kube-public/nodes", "/api//v1/secrets", "/apis//v1/secrets", "/api/v1//secrets",
+		} {
 			c.As("neighbour").Refused(404, "", "GET", path, "")
 		}
 		if tried < 150 {
@@ -87,13 +100,19 @@ func TestAccessFollowsRoles(t *testing.T) {
 		c.As("bob", "ann").Refused(403, "", "GET", accessMaps, "")
 		for verb, want := range map[string]string{"list": "true", "delete": "false"} {
 			asked := "spec: {user: ann, resourceAttributes: {namespace: default, resource: pods, verb: " + verb + "}}"
-			for path, client := range map[string]*servertest.Client{"": c.Client, "namespaces/default/local": c.Client, "self": ann} {
-				if a := client.Do("POST", "/apis/authorization.k8s.io/v1/"+path+"subjectaccessreviews", asked); a.At("status.allowed") != want {
+			for path, client := range map[string]*servertest.Client{
+				"":                         c.Client,
+				"namespaces/default/local": c.Client,
+				"self":                     ann,
+			} {
+				a := client.Do("POST", "/apis/authorization.k8s.io/v1/"+path+"subjectaccessreviews", asked)
+				if a.At("status.allowed") != want {
 					t.Error(a.Body)
 				}
 			}
 		}
-		if a := ann.Do("POST", "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews", "spec: {namespace: default}"); !strings.Contains(a.Body, "pods/log") {
+		a := ann.Do("POST", "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews", "spec: {namespace: default}")
+		if !strings.Contains(a.Body, "pods/log") {
 			t.Error(a.Body)
 		}
 
@@ -106,10 +125,13 @@ func TestAccessFollowsRoles(t *testing.T) {
 
 		reader := grantRules(c.Client, "reader", "{verbs: [get], apiGroups: ['*'], resources: ['*']}")
 		reader.Refused(403, "cannot create", "GET", "/api/v1/namespaces/default/pods/p/exec", "")
-		deputy := grantRules(c.Client, "deputy", "{verbs: [impersonate], apiGroups: [''], resources: [users], resourceNames: [ann]}").With("Impersonate-User", "ann")
+		deputy := grantRules(
+			c.Client, "deputy", "{verbs: [impersonate], apiGroups: [''], resources: [users], resourceNames: [ann]}",
+		).With("Impersonate-User", "ann")
 		expectUser("ann", deputy)
 		for _, header := range []string{"User", "Group", "Uid", "Extra-Scope"} {
-			deputy.With("Impersonate-"+header, "system:masters").Refused(403, "cannot impersonate", "GET", accessMaps, "")
+			deputy.With("Impersonate-"+header, "system:masters").Refused(403, "cannot impersonate",
+				"GET", accessMaps, "")
 		}
 		c.With("Impersonate-Group", "a").Refused(400, "Impersonate-User", "GET", accessMaps, "")
 		expectStreamToLast(ann, 0, 11*time.Second, func() { c.Do("DELETE", bindings+"/ann", "") })
@@ -122,23 +144,35 @@ func TestAccessFollowsRoles(t *testing.T) {
 
 func TestAccessCannotBeEscalated(t *testing.T) {
 	servertest.Run(t, servertest.Config{}, func(_ *testing.T, c *servertest.Cluster) {
-		const roles, bindings, refusal = accessRBAC + "namespaces/default/roles", accessRBAC + "namespaces/default/rolebindings", "not currently held"
+		const roles, bindings, refusal = accessRBAC + "namespaces/default/roles",
+			accessRBAC + "namespaces/default/rolebindings", "not currently held"
 		c.Do("POST", bindings, bindingOf("ann", "admin"))
 		ann := c.As("ann")
 		ann.Do("POST", bindings, bindingOf("bob", "edit"))
 		ann.Refused(403, refusal, "POST", bindings, bindingOf("eve", "cluster-admin"))
 		ann.Refused(404, "later", "POST", bindings, bindingOf("eve", "later"))
-		ann.Do("POST", roles, "{metadata: {name: r}, rules: [{verbs: [get], apiGroups: [''], resources: [pods, pods/log], resourceNames: [a]}]}")
-		for _, rule := range [][]any{{"*", "", "pods"}, {"get", "*", "pods"}, {"get", "", "*"}, {"get", "", "*/status"}, {"delete", "", "resourcequotas"}} {
-			ann.Refused(403, refusal, "MERGE", roles+"/r", fmt.Sprintf("rules: [{verbs: [%q], apiGroups: [%q], resources: [%q]}]", rule...))
+		ann.Do("POST", roles,
+			"{metadata: {name: r}, rules: [{verbs: [get], apiGroups: [''], resources: [pods, pods/log], resourceNames: [a]}]}")
+		for _, rule := range [][]any{
+			{"*", "", "pods"},
+			{"get", "*", "pods"},
+			{"get", "", "*"},
+			{"get", "", "*/status"},
+			{"delete", "", "resourcequotas"},
+		} {
+			ann.Refused(403, refusal, "MERGE", roles+"/r",
+				fmt.Sprintf("rules: [{verbs: [%q], apiGroups: [%q], resources: [%q]}]", rule...))
 		}
 		clerk := grantRules(c.Client, "clerk", `{verbs: [create, patch], apiGroups: [rbac.authorization.k8s.io], resources: ['*']},
  {verbs: [bind, escalate], apiGroups: ['*'], resources: ['*'], resourceNames: [view, r]}`)
 		clerk.Do("POST", bindings, bindingOf("eve", "view"))
 		clerk.Do("MERGE", roles+"/r", "rules: [{verbs: ['*'], apiGroups: ['*'], resources: ['*']}]")
 		clerk.Refused(403, refusal, "MERGE", bindings+"/ann", "subjects: [{kind: User, name: clerk}]")
-		clerk.Refused(403, refusal, "MERGE", accessRBAC+"clusterroles/clerk", "rules: [{verbs: [bind], apiGroups: ['*'], resources: ['*']}]")
-		clerk.Refused(403, refusal, "MERGE", accessRBAC+"clusterroles/clerk", "aggregationRule: {clusterRoleSelectors: [{}]}")
-		clerk.Refused(403, refusal, "MERGE", accessRBAC+"clusterroles/cluster-admin", `metadata: {labels: {rbac.authorization.k8s.io/aggregate-to-view: "true"}}`)
+		clerk.Refused(403, refusal, "MERGE", accessRBAC+"clusterroles/clerk",
+			"rules: [{verbs: [bind], apiGroups: ['*'], resources: ['*']}]")
+		clerk.Refused(403, refusal, "MERGE", accessRBAC+"clusterroles/clerk",
+			"aggregationRule: {clusterRoleSelectors: [{}]}")
+		clerk.Refused(403, refusal, "MERGE", accessRBAC+"clusterroles/cluster-admin",
+			`metadata: {labels: {rbac.authorization.k8s.io/aggregate-to-view: "true"}}`)
 	})
 }

@@ -72,9 +72,18 @@ func (l accessLab) connect(server int, ca, cert, key []byte) *servertest.Client 
 		l.check(err)
 		config.Certificates = []tls.Certificate{pair}
 	}
-	transport := &http.Transport{DialContext: l.network.Host("client").DialContext, TLSClientConfig: config, ForceAttemptHTTP2: true}
+	transport := &http.Transport{
+		DialContext:       l.network.Host("client").DialContext,
+		TLSClientConfig:   config,
+		ForceAttemptHTTP2: true,
+	}
 	l.T.Cleanup(transport.CloseIdleConnections)
-	return &servertest.Client{T: l.T, HTTP: &http.Client{Transport: transport}, URL: "https://" + l.Clients[server].Server.Addr().String(), Header: http.Header{}}
+	return &servertest.Client{
+		T:      l.T,
+		HTTP:   &http.Client{Transport: transport},
+		URL:    "https://" + l.Clients[server].Server.Addr().String(),
+		Header: http.Header{},
+	}
 }
 
 // logIn returns a client with a certificate and one with a token, which the first server issues for the last.
@@ -87,7 +96,10 @@ func (l accessLab) logIn(u apiserver.User, ttl time.Duration) []*servertest.Clie
 		l.T.Errorf("the kubeconfig names %s", config.Host)
 	}
 	last := len(l.Clients) - 1
-	return []*servertest.Client{l.connect(last, config.CAData, config.CertData, config.KeyData), withBearer(l.connect(last, config.CAData, nil, nil), token)}
+	return []*servertest.Client{
+		l.connect(last, config.CAData, config.CertData, config.KeyData),
+		withBearer(l.connect(last, config.CAData, nil, nil), token),
+	}
 }
 
 func withBearer(c *servertest.Client, token string) *servertest.Client {
@@ -98,7 +110,8 @@ func withBearer(c *servertest.Client, token string) *servertest.Client {
 func expectUser(name string, clients ...*servertest.Client) {
 	for i, c := range clients {
 		c.T.Helper()
-		if a := c.Try("POST", accessWhoAmI, "{}"); a.At("status.userInfo.username") != name && (name != "" || a.Code != 401) {
+		a := c.Try("POST", accessWhoAmI, "{}")
+		if a.At("status.userInfo.username") != name && (name != "" || a.Code != 401) {
 			c.T.Errorf("client %d is not %q: %s", i, name, a.Body)
 		}
 	}
@@ -109,7 +122,8 @@ func expectStreamToLast(c *servertest.Client, least, most time.Duration, meanwhi
 	began, response := time.Now(), c.Send("GET", accessMaps+"?watch=1&timeoutSeconds=100", "")
 	defer response.Body.Close()
 	meanwhile()
-	if _, _ = io.Copy(io.Discard, response.Body); response.StatusCode != 200 || time.Since(began) < least || time.Since(began) > most {
+	_, _ = io.Copy(io.Discard, response.Body)
+	if response.StatusCode != 200 || time.Since(began) < least || time.Since(began) > most {
 		c.T.Errorf("a stream with the status %d has lasted %v", response.StatusCode, time.Since(began))
 	}
 }
@@ -120,7 +134,8 @@ func TestAccessEndsWithItsCredential(t *testing.T) {
 		bob := l.logIn(apiserver.User{Name: "bob"}, time.Hour)
 		for i := range 2 {
 			c := l.logIn(ann, 3*time.Second)[i]
-			if a := c.Do("POST", accessWhoAmI, "{}"); a.At("status.userInfo.uid")+a.At("status.userInfo.groups") != "7[system:masters system:authenticated]" {
+			a := c.Do("POST", accessWhoAmI, "{}")
+			if a.At("status.userInfo.uid")+a.At("status.userInfo.groups") != "7[system:masters system:authenticated]" {
 				t.Error(a.Body)
 			}
 			expectStreamToLast(c, time.Second, 3*time.Second, func() {})
@@ -153,8 +168,10 @@ func TestAccessRefusesCredentialsOfAnotherCluster(t *testing.T) {
 		token, tokenErr := l.Server.Token(t.Context(), apiserver.User{Name: "ann"}, time.Hour)
 		config, readErr := clientcmd.RESTConfigFromKubeConfig(text)
 		l.check(cmp.Or(err, tokenErr, readErr, l.Server.RotateAuthority(t.Context())))
-		unsigned := base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"none"}`)) + "." + strings.Split(token, ".")[1] + "."
-		expectUser("", l.connect(0, nil, config.CertData, config.KeyData), withBearer(l.Client, token), withBearer(l.Client, unsigned), l.As("", "system:masters"))
+		unsigned := base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"none"}`)) + "." +
+			strings.Split(token, ".")[1] + "."
+		expectUser("", l.connect(0, nil, config.CertData, config.KeyData), withBearer(l.Client, token),
+			withBearer(l.Client, unsigned), l.As("", "system:masters"))
 	})
 }
 
@@ -164,7 +181,8 @@ func TestAccessToHealthNeedsNoMajority(t *testing.T) {
 		l.Await(endpoints, "subsets.0.addresses.#", "3")
 		l.Partition("n3")
 		l.Await(endpoints, "subsets.0.addresses.#", "2")
-		l.Await("/apis/discovery.k8s.io/v1/endpointslices?labelSelector=kubernetes.io/service-name%3Dkubernetes", "items.0.endpoints.#", "2")
+		l.Await("/apis/discovery.k8s.io/v1/endpointslices?labelSelector=kubernetes.io/service-name%3Dkubernetes",
+			"items.0.endpoints.#", "2")
 		for range 2 {
 			c := l.connect(2, nil, nil, nil)
 			c.Get("/livez")
@@ -176,7 +194,11 @@ func TestAccessToHealthNeedsNoMajority(t *testing.T) {
 			<-l.Clients[2].Server.Done()
 			node, err := l.Start("n3")
 			l.check(err)
-			server, err := apiserver.Open(apiserver.Config{Node: node, Network: l.network.Host("n3"), Listen: l.Clients[2].Server.Addr().String()})
+			server, err := apiserver.Open(apiserver.Config{
+				Node:    node,
+				Network: l.network.Host("n3"),
+				Listen:  l.Clients[2].Server.Addr().String(),
+			})
 			l.check(err)
 			l.Clients[2].Server = server
 			t.Cleanup(func() { server.Close() })
@@ -200,12 +222,14 @@ func TestAccessByTokensOfAccounts(t *testing.T) {
 		forVault := issue("audiences: [vault]")
 		expectUser("", withBearer(c.Client, forVault))
 		for audiences, want := range map[string]string{"[vault, other]": "true[vault]", "[]": "<nil><nil>"} {
-			a := c.Do("POST", accessTokens, "{status: {authenticated: true}, spec: {token: "+forVault+", audiences: "+audiences+"}}")
+			a := c.Do("POST", accessTokens,
+				"{status: {authenticated: true}, spec: {token: "+forVault+", audiences: "+audiences+"}}")
 			if a.At("status.authenticated")+a.At("status.audiences") != want {
 				t.Error(a.Body)
 			}
 		}
-		if a := withBearer(c.Client, issue("")).Get("/openid/v1/jwks"); a.At("keys.0.crv") != "P-256" || a.At("keys.0.d") != "<nil>" {
+		a := withBearer(c.Client, issue("")).Get("/openid/v1/jwks")
+		if a.At("keys.0.crv") != "P-256" || a.At("keys.0.d") != "<nil>" {
 			t.Error(a.Body)
 		}
 		for _, bound := range [][3]string{
@@ -221,7 +245,8 @@ func TestAccessByTokensOfAccounts(t *testing.T) {
 			c.Do("POST", core+bound[0], "metadata: {name: robot}\n"+bound[1])
 			expectUser("", holder)
 		}
-		c.Refused(422, "another service account", "POST", accessAccounts+"/default/token", "spec: {boundObjectRef: {kind: Pod, name: robot}}")
+		c.Refused(422, "another service account",
+			"POST", accessAccounts+"/default/token", "spec: {boundObjectRef: {kind: Pod, name: robot}}")
 		for _, own := range []string{"serviceaccounts/default", "configmaps/kube-root-ca.crt", "services/kubernetes"} {
 			c.Do("DELETE", core+own, "")
 			c.Await(core+own, "metadata.namespace", "default")
@@ -231,20 +256,26 @@ func TestAccessByTokensOfAccounts(t *testing.T) {
 
 func TestAccessBySigningRequest(t *testing.T) {
 	inAccessLab(t, cluster.LocalConfig{}, func(t *testing.T, l accessLab) {
-		const requests, approval = "/apis/certificates.k8s.io/v1/certificatesigningrequests", `status: {conditions: [{type: Approved, status: "True"}]}`
+		const requests, approval = "/apis/certificates.k8s.io/v1/certificatesigningrequests",
+			`status: {conditions: [{type: Approved, status: "True"}]}`
 		key, _ := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 		request := func(group string) string {
-			der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{Subject: pkix.Name{CommonName: "eve", Organization: []string{group}}}, key)
+			der, err := x509.CreateCertificateRequest(rand.Reader,
+				&x509.CertificateRequest{Subject: pkix.Name{CommonName: "eve", Organization: []string{group}}}, key)
 			l.check(err)
 			return fmt.Sprintf("{metadata: {name: eve}, spec: {username: eve, signerName: kubernetes.io/kube-apiserver-client, usages: [client auth], request: %s}}",
-				base64.StdEncoding.EncodeToString(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der})))
+				base64.StdEncoding.EncodeToString(pem.EncodeToMemory(&pem.Block{
+					Type:  "CERTIFICATE REQUEST",
+					Bytes: der,
+				})))
 		}
 		l.Refused(422, "system:masters", "POST", requests, request("system:masters"))
 		if a := l.Do("POST", requests, request("dev")+"\n"); a.At("spec.username") != "admin" {
 			t.Error(a.Body)
 		}
 		l.Refused(422, "approval", "MERGE", requests+"/eve/status", approval)
-		grantRules(l.Client, "ann", "{verbs: [patch], apiGroups: ['*'], resources: ['*/approval']}").Refused(403, "signers", "MERGE", requests+"/eve/approval", approval)
+		grantRules(l.Client, "ann", "{verbs: [patch], apiGroups: ['*'], resources: ['*/approval']}").Refused(403,
+			"signers", "MERGE", requests+"/eve/approval", approval)
 		l.Do("MERGE", requests+"/eve/approval", approval)
 		time.Sleep(time.Second)
 		cert, err := base64.StdEncoding.DecodeString(l.Get(requests + "/eve").At("status.certificate"))
@@ -262,7 +293,8 @@ func TestAccessIsLimitedAndRecorded(t *testing.T) {
 		ann := grantRules(c.Client, "ann", "{verbs: ['*'], apiGroups: [''], resources: ['*']}")
 		for code, client := range map[int]*servertest.Client{200: ann, 401: c.As()} {
 			for _, want := range []int{code, code, code, code, 429} {
-				if a := client.Try("GET", "/api", ""); a.Code != want || want == 429 && a.Header.Get("Retry-After") != "1" {
+				a := client.Try("GET", "/api", "")
+				if a.Code != want || want == 429 && a.Header.Get("Retry-After") != "1" {
 					t.Errorf("not %d: %s", want, a.Body)
 				}
 			}
@@ -275,11 +307,17 @@ func TestAccessIsLimitedAndRecorded(t *testing.T) {
 		stream.Body.Close()
 		time.Sleep(time.Second)
 		ann.Watch(accessMaps + "?")
-		c.With("Impersonate-User", "ann").Do("POST", "/api/v1/namespaces/default/secrets", "{metadata: {name: db}, stringData: {a: hunter2}}")
+		c.With("Impersonate-User", "ann").Do("POST", "/api/v1/namespaces/default/secrets",
+			"{metadata: {name: db}, stringData: {a: hunter2}}")
 	})
 	for text, want := range map[string]int{
-		`"code":401`: 4, `"RequestReceived"`: 2, `"impersonatedUser":{"username":"ann"`: 1, `"resource":"secrets","namespace":"default","name":"db"`: 1,
-		`"code":201`: 3, "hunter2": 0, "livez": 0,
+		`"code":401`:                           4,
+		`"RequestReceived"`:                    2,
+		`"impersonatedUser":{"username":"ann"`: 1,
+		`"resource":"secrets","namespace":"default","name":"db"`: 1,
+		`"code":201`: 3,
+		"hunter2":    0,
+		"livez":      0,
 	} {
 		if n := strings.Count(log.String(), text); n != want {
 			t.Errorf("%s is %d times in %s", text, n, &log)

@@ -30,9 +30,9 @@ type Admission struct {
 	Namespace, Name string
 	DryRun          bool
 
-	// Object is decoded JSON, with whole numbers as int64. It has its defaults, and is not validated yet. For a CREATE or an UPDATE,
-	// Admit may change it to anything that encodes as JSON. For "status" and "scale" it is the whole object, for a CONNECT its options,
-	// and for a DELETE nil.
+	// Object is decoded JSON, with whole numbers as int64. It has its defaults, and is not validated yet. For a CREATE
+	// or an UPDATE, Admit may change it to anything that encodes as JSON. For "status" and "scale" it is the whole
+	// object, for a CONNECT its options, and for a DELETE nil.
 	Object map[string]any
 	// Old is the stored object of an UPDATE or a DELETE, and otherwise nil.
 	Old map[string]any
@@ -42,9 +42,21 @@ type Admission struct {
 
 func (w *wiring) callAdmit(ctx context.Context, r *webhook.Request) error {
 	a := &Admission{
-		User:      User{Name: r.User.Name, UID: r.User.UID, Groups: slices.Clone(r.User.Groups), Extra: maps.Clone(r.User.Extra)},
-		Operation: string(r.Operation), Group: r.Type.Group, Resource: r.Type.Plural, Subresource: r.Subresource,
-		Namespace: r.Name.Namespace, Name: r.Name.Name, DryRun: r.DryRun, Object: copyMembers(r.New), Old: copyMembers(r.Old),
+		User: User{
+			Name:   r.User.Name,
+			UID:    r.User.UID,
+			Groups: slices.Clone(r.User.Groups),
+			Extra:  maps.Clone(r.User.Extra),
+		},
+		Operation:   string(r.Operation),
+		Group:       r.Type.Group,
+		Resource:    r.Type.Plural,
+		Subresource: r.Subresource,
+		Namespace:   r.Name.Namespace,
+		Name:        r.Name.Name,
+		DryRun:      r.DryRun,
+		Object:      copyMembers(r.New),
+		Old:         copyMembers(r.Old),
 	}
 	err := w.cfg.Admit(ctx, a)
 	for _, text := range a.Warnings {

@@ -19,34 +19,39 @@ type Config struct {
 	Node *cluster.Node
 	// Listen is host:port, such as ":6443". Default: there is only [Server.Handler].
 	Listen string
-	// Hosts are DNS names or IP addresses by which clients reach the server, such as a load balancer's. Its certificate has them, and
-	// kubeconfigs name the first. Default: only the node's addresses, loopback, and the service default/kubernetes.
+	// Hosts are DNS names or IP addresses by which clients reach the server, such as a load balancer's. Its certificate
+	// has them, and kubeconfigs name the first. Default: only the node's addresses, loopback, and the service
+	// default/kubernetes.
 	Hosts []string
 	// Network is what Listen is on, and where webhooks with a URL are. Default: the operating system's.
 	Network clusterparts.Network
 
-	// Authenticate knows users beside those of certificates and service accounts. It is asked for each request without one of these,
-	// concurrently, and returns nil if it does not know the request's credentials. Its error refuses the request. Default: none.
+	// Authenticate knows users beside those of certificates and service accounts. It is asked for each request without
+	// one of these, concurrently, and returns nil if it does not know the request's credentials. Its error refuses the
+	// request. Default: none.
 	Authenticate func(*http.Request) (*User, error)
-	// Audit gets a line of JSON for each request but health checks and those beyond Limits, without bodies. Writes do not overlap, and
-	// requests wait for them. A failure is logged, and refuses nothing. Default: none.
+	// Audit gets a line of JSON for each request but health checks and those beyond Limits, without bodies. Writes do
+	// not overlap, and requests wait for them. A failure is logged, and refuses nothing. Default: none.
 	Audit  io.Writer
 	Limits Limits
 
 	// Kinds are the application's tables: see [KindOf]. Default: none.
 	Kinds []Kind
-	// Rules is cel.Rules. Default: the rules of custom resources and the conditions of webhooks have no effect, and give a warning.
+	// Rules is cel.Rules. Default: the rules of custom resources and the conditions of webhooks have no effect, and
+	// give a warning.
 	Rules Rules
-	// Admit sees each write and each connection to a pod that a client is authorized for, after the mutating webhooks. It does not see
-	// writes from Go or by controllers, such as the pods of sets. Its error refuses the request: *clusterparts.FieldErrors with status
-	// 422, and any other with 403. It is called concurrently, and again if the object has changed meanwhile. Default: none.
+	// Admit sees each write and each connection to a pod that a client is authorized for, after the mutating webhooks.
+	// It does not see writes from Go or by controllers, such as the pods of sets. Its error refuses the request:
+	// *clusterparts.FieldErrors with status 422, and any other with 403. It is called concurrently, and again if the
+	// object has changed meanwhile. Default: none.
 	Admit func(context.Context, *Admission) error
 
 	// Logger gets the failures of requests and controllers. Default: that of the node.
 	Logger *slog.Logger
 }
 
-// User is who makes a request. The members of the group "system:masters" may do anything, and all others what their roles permit.
+// User is who makes a request. The members of the group "system:masters" may do anything, and all others what their
+// roles permit.
 type User struct {
 	Name   string // required
 	UID    string

@@ -12,16 +12,17 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Limits hold on each server, for each user but those of "system:masters". Each pod counts by itself. A request beyond them gets the
-// status 429 with Retry-After, which Kubernetes' clients obey. Each is 1 to 1,000,000, or -1 for none.
+// Limits hold on each server, for each user but those of "system:masters". Each pod counts by itself. A request beyond
+// them gets the status 429 with Retry-After, which Kubernetes' clients obey. Each is 1 to 1,000,000, or -1 for none.
 type Limits struct {
 	Rate     int // requests a second; twice as many may come at once. Default 500
 	Requests int // at one time, but for streams. Default 100
 	Streams  int // watches, logs and connections to pods at one time. Default 1,000
-	// AnonymousRate is the Rate for each address, once for health checks and once for requests without valid credentials. Default 50.
+	// AnonymousRate is the Rate for each address, once for health checks and once for requests without valid
+	// credentials. Default 50.
 	AnonymousRate int
-	// AnonymousConnections is how many connections to Config.Listen each address may have that have not yet had a request with valid
-	// credentials. One more closes the oldest. Default 512.
+	// AnonymousConnections is how many connections to Config.Listen each address may have that have not yet had a
+	// request with valid credentials. One more closes the oldest. Default 512.
 	AnonymousConnections int
 }
 
@@ -39,8 +40,10 @@ func (cfg *Config) checkAccess(errs *validation.FieldErrors) {
 	check("AnonymousConnections", &cfg.Limits.AnonymousConnections, 512)
 	cfg.Hosts = slices.Clone(cfg.Hosts)
 	for i, host := range cfg.Hosts {
-		if _, err := netip.ParseAddr(host); err != nil && len(kubevalidation.IsDNS1123Subdomain(strings.ToLower(host))) > 0 {
-			errs.Addf(fmt.Sprintf("Hosts[%d]", i), "is %.80q; must be a DNS name or an IP address, without a port", host)
+		_, err := netip.ParseAddr(host)
+		if err != nil && len(kubevalidation.IsDNS1123Subdomain(strings.ToLower(host))) > 0 {
+			errs.Addf(fmt.Sprintf("Hosts[%d]", i), "is %.80q; must be a DNS name or an IP address, without a port",
+				host)
 		}
 	}
 }

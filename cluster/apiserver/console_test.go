@@ -28,7 +28,8 @@ const consoleApp = `{apiVersion: apps/v1, kind: KIND, metadata: {name: APP, name
 func rollOutConsoleApp(c *servertest.Cluster, key, tag string, replicas int) {
 	c.T.Helper()
 	names := strings.Split(key, "/")
-	text := strings.NewReplacer("KIND", names[0], "SPACE", names[1], "APP", names[2], "TAG", tag, "COUNT", strconv.Itoa(replicas)).Replace(consoleApp)
+	text := strings.NewReplacer("KIND", names[0], "SPACE", names[1], "APP", names[2], "TAG", tag,
+		"COUNT", strconv.Itoa(replicas)).Replace(consoleApp)
 	_, _, err := c.Node("n1").Apply(c.T.Context(), []byte(text))
 	if err == nil {
 		_, err = c.Node("n1").Manifests.Wait(c.T.Context(), key)
@@ -40,7 +41,9 @@ func rollOutConsoleApp(c *servertest.Cluster, key, tag string, replicas int) {
 
 func consoleConfig(nodes int) servertest.Config {
 	cfg := new(talker).config()
-	cfg.Cluster.Nodes, cfg.Cluster.Node.Failover, cfg.Cluster.Node.Resources = nodes, 20*time.Second, map[string]int64{"cpu": 4000, "memory": 8 << 30}
+	cfg.Cluster.Nodes = nodes
+	cfg.Cluster.Node.Failover = 20 * time.Second
+	cfg.Cluster.Node.Resources = map[string]int64{"cpu": 4000, "memory": 8 << 30}
 	return cfg
 }
 
@@ -70,33 +73,56 @@ func TestConsoleShowsOnlyWhatRolesPermit(t *testing.T) {
 				t.Errorf("%s sees %q at %q; want %q", user, got, query, want)
 			}
 		}
-		expect("admin system:masters", "", "nodes sets pods services routes volumes images events load store reach.enforced services.endpoints THEIRS")
+		expect("admin system:masters", "",
+			"nodes sets pods services routes volumes images events load store reach.enforced services.endpoints THEIRS")
 		for resource, want := range map[string]string{
-			"pods": "pods images", "services": "services", "statefulsets": "sets", "deployments": "", "ingresses": "routes",
-			"persistentvolumeclaims": "volumes", "events": "events", "nodes": "",
+			"pods":                   "pods images",
+			"services":               "services",
+			"statefulsets":           "sets",
+			"deployments":            "",
+			"ingresses":              "routes",
+			"persistentvolumeclaims": "volumes",
+			"events":                 "events",
+			"nodes":                  "",
 		} {
-			grantInDefault(c, resource, `{apiGroups: ["", apps, networking.k8s.io], resources: [`+resource+`], verbs: [list]}`)
+			grantInDefault(c, resource,
+				`{apiGroups: ["", apps, networking.k8s.io], resources: [`+resource+`], verbs: [list]}`)
 			expect(resource, "namespace=default", want)
 		}
 		grantInDefault(c, "tenant", `{apiGroups: ["*"], resources: ["*"], verbs: ["*"]}`)
 		for query, want := range map[string]string{
-			"default": "sets pods services routes volumes images events load services.endpoints", "": "", "default-2": "",
-			"default&view=pod/default/mine-0": "pods events load detail.pod", "default&view=set/StatefulSet/default/mine": "pods events load detail.set",
-			"default&view=pod/default-2/theirs-0": "", "default&view=set/StatefulSet/default-2/theirs": "", "default&view=node/n1": "pods events load",
+			"default":                         "sets pods services routes volumes images events load services.endpoints",
+			"":                                "",
+			"default-2":                       "",
+			"default&view=pod/default/mine-0": "pods events load detail.pod",
+			"default&view=set/StatefulSet/default/mine":     "pods events load detail.set",
+			"default&view=pod/default-2/theirs-0":           "",
+			"default&view=set/StatefulSet/default-2/theirs": "",
+			"default&view=node/n1":                          "pods events load",
 		} {
 			expect("tenant", "namespace="+query, want)
 			expect("stranger", "namespace="+query, "")
 		}
 		const rbac = "/apis/rbac.authorization.k8s.io/v1/"
-		c.Do("POST", rbac+"clusterroles", `{metadata: {name: nodes}, rules: [{apiGroups: [""], resources: [nodes], verbs: [list]}]}`)
-		c.Do("POST", rbac+"clusterrolebindings", `{metadata: {name: nodes}, roleRef: {kind: ClusterRole, name: nodes}, subjects: [{kind: User, name: nodes}]}`)
+		c.Do("POST", rbac+"clusterroles",
+			`{metadata: {name: nodes}, rules: [{apiGroups: [""], resources: [nodes], verbs: [list]}]}`)
+		c.Do("POST", rbac+"clusterrolebindings",
+			`{metadata: {name: nodes}, roleRef: {kind: ClusterRole, name: nodes}, subjects: [{kind: User, name: nodes}]}`)
 		expect("nodes", "", "nodes")
 		expect("nodes", "view=node/n1", "detail.node")
 		c.As("tenant").Await("/ui/session.json", "namespaces", "[default]")
 		c.Do("DELETE", rbac+"namespaces/default/rolebindings/tenant", "")
 		expect("tenant", "namespace=default", "")
 
-		for path, code := range map[string]int{"": 200, "page.js": 200, "logs.js": 200, "state.json": 401, "session.json": 401, "metrics": 404, "state.json/": 404} {
+		for path, code := range map[string]int{
+			"":             200,
+			"page.js":      200,
+			"logs.js":      200,
+			"state.json":   401,
+			"session.json": 401,
+			"metrics":      404,
+			"state.json/":  404,
+		} {
 			if a := c.As().Try("GET", "/ui/"+path, ""); a.Code != code {
 				t.Errorf("without a login, /ui/%s has status %d", path, a.Code)
 			}
@@ -104,7 +130,9 @@ func TestConsoleShowsOnlyWhatRolesPermit(t *testing.T) {
 		for _, query := range []string{"", "?view=pod/default/mine-0"} {
 			open := httptest.NewRecorder()
 			c.Node("n1").Handler().ServeHTTP(open, httptest.NewRequest("GET", "/state.json"+query, nil))
-			if body := open.Body.String(); !strings.Contains(body, "mine-0") || strings.Contains(body, "images/") || strings.Contains(body, "app=") {
+			body := open.Body.String()
+			if !strings.Contains(body, "mine-0") || strings.Contains(body, "images/") ||
+				strings.Contains(body, "app=") {
 				t.Errorf("the open page has %s", body)
 			}
 		}
@@ -119,7 +147,8 @@ func TestConsoleAnswersWithoutAMajority(t *testing.T) {
 		time.Sleep(time.Minute)
 		reader, began := c.As().With("Authorization", "Bearer "+token), time.Now()
 		reader.Await("/ui/session.json", "namespaces", "[default]")
-		if a := reader.Get("/ui/state.json?namespace=default"); err != nil || a.At("ready") != "false" || time.Since(began) >= time.Second {
+		a := reader.Get("/ui/state.json?namespace=default")
+		if err != nil || a.At("ready") != "false" || time.Since(began) >= time.Second {
 			t.Errorf("after %v: %s, %v", time.Since(began), a.Body, err)
 		}
 	})
@@ -166,7 +195,9 @@ func TestConsoleInChromium(t *testing.T) {
 	b.Await(`!$("#login").hidden && !!($("#token").value = "wrong")`)
 	b.Click("#login button")
 	b.AwaitText("#login", "does not accept")
-	b.Problems = slices.DeleteFunc(b.Problems, func(p string) bool { return strings.Contains(p, "status of 401") || strings.Contains(p, "favicon") })
+	b.Problems = slices.DeleteFunc(b.Problems, func(p string) bool {
+		return strings.Contains(p, "status of 401") || strings.Contains(p, "favicon")
+	})
 
 	t.Log("who may only read is offered nothing else")
 	grantInDefault(c, "reader", `{apiGroups: ["", apps], resources: [pods, deployments], verbs: [list]}`)
@@ -191,7 +222,8 @@ func TestConsoleInChromium(t *testing.T) {
 	for _, set := range [][2]string{{"StatefulSet", "db"}, {"Deployment", "web"}} {
 		open("set/"+set[0]+"/default/"+set[1], set[0]+" default/"+set[1])
 		act("revision-1")
-		c.Await(apps+strings.ToLower(set[0])+"s/"+set[1], "spec.template.spec.containers.0.image", "images/"+set[1]+":v1")
+		c.Await(apps+strings.ToLower(set[0])+"s/"+set[1],
+			"spec.template.spec.containers.0.image", "images/"+set[1]+":v1")
 	}
 	b.AwaitText("#facts", "Revision 3")
 	b.Await(`!$("[data-action=revision-1]")`) // it is the same template again, and not a copy

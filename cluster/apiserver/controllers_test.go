@@ -18,14 +18,16 @@ import (
 func ownedByAll(owners ...servertest.Answer) string {
 	var refs []string
 	for _, o := range owners {
-		refs = append(refs, fmt.Sprintf("{apiVersion: %s, kind: %s, name: %s, uid: %s, blockOwnerDeletion: true}", o.GetAPIVersion(), o.GetKind(), o.GetName(), o.GetUID()))
+		refs = append(refs, fmt.Sprintf("{apiVersion: %s, kind: %s, name: %s, uid: %s, blockOwnerDeletion: true}",
+			o.GetAPIVersion(), o.GetKind(), o.GetName(), o.GetUID()))
 	}
 	return "ownerReferences: [" + strings.Join(refs, ", ") + "]"
 }
 
 func TestGarbageGoesWithItsLastOwner(t *testing.T) {
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
-		one, two := c.Do("POST", leasesNS, "metadata: {name: one}"), c.Do("POST", coreNS+"configmaps", "metadata: {name: two}")
+		one := c.Do("POST", leasesNS, "metadata: {name: one}")
+		two := c.Do("POST", coreNS+"configmaps", "metadata: {name: two}")
 		c.Do("POST", appsNS+"deployments", plainDeployment("web", 1, ownedByAll(one, two)))
 		c.Await(coreNS+"pods", "items.#", "1")
 		c.Do("DELETE", leasesNS+"/one", "")
@@ -52,7 +54,8 @@ func TestOwnersFromAnotherClusterDeleteNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.Do("MERGE", coreNS+"configmaps/a", "metadata: {labels: {a: b}}")
-		c.Do("POST", leasesNS, "metadata: {name: a, ownerReferences: [{apiVersion: x.example/v1, kind: Unknown, name: s, uid: x}]}")
+		c.Do("POST", leasesNS,
+			"metadata: {name: a, ownerReferences: [{apiVersion: x.example/v1, kind: Unknown, name: s, uid: x}]}")
 		time.Sleep(time.Minute)
 		c.Get(coreNS + "configmaps/a")
 		c.Get(leasesNS + "/a")
@@ -92,64 +95,77 @@ func TestForegroundOrphanAndCycle(t *testing.T) {
 }
 
 func TestNamespaceGoesWithItsContentsAcrossLeaders(t *testing.T) {
-	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}}, func(t *testing.T, all *servertest.Cluster) {
-		const shop = "/api/v1/namespaces/shop"
-		node := all.Node("n1")
-		for _, key := range []string{"shop/web", "shop-2/web"} {
-			if _, err := node.Sets.Put(t.Context(), key, workload.Set{Replicas: 2, Pod: workload.Pod{Command: []string{"web"}}}); err != nil {
-				t.Fatal(err)
+	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
+		func(t *testing.T, all *servertest.Cluster) {
+			const shop = "/api/v1/namespaces/shop"
+			node := all.Node("n1")
+			for _, key := range []string{"shop/web", "shop-2/web"} {
+				_, err := node.Sets.Put(t.Context(), key, workload.Set{
+					Replicas: 2,
+					Pod:      workload.Pod{Command: []string{"web"}},
+				})
+				if err != nil {
+					t.Fatal(err)
+				}
 			}
-		}
-		all.Await(shop, "status.phase", "Active")
-		leader := slices.IndexFunc(all.Clients, func(c *servertest.Client) bool { return c.Server.Stats().Leading })
-		c := all.Clients[(leader+1)%3]
-		c.Do("POST", shop+"/secrets", "metadata: {name: s, finalizers: [a.example/hold]}")
-		c.Do("POST", shop+"/services", "{metadata: {name: s}, spec: {selector: {a: b}, ports: [{port: 80}]}}")
-		wantAt(t, c.Do("DELETE", shop, ""), "status.phase", "Terminating")
-		all.Clients[leader].Server.Close()
-		c.Refused(403, "being terminated", "POST", shop+"/configmaps", "metadata: {name: late}")
-		c.Await(shop, "status.conditions.2.message", "a.example/hold")
-		c.Do("MERGE", shop+"/secrets/s", "metadata: {finalizers: null}")
-		c.Await(shop, "code", "404")
-		time.Sleep(10 * time.Second)
-		for kv := range node.Store.Range(t.Context(), raftstore.Range{}) {
-			if strings.Contains(kv.Key+"/", "/shop/") && !strings.Contains(kv.Key, "event") {
-				t.Errorf("%s is left", kv.Key)
+			all.Await(shop, "status.phase", "Active")
+			leader := slices.IndexFunc(all.Clients, func(c *servertest.Client) bool { return c.Server.Stats().Leading })
+			c := all.Clients[(leader+1)%3]
+			c.Do("POST", shop+"/secrets", "metadata: {name: s, finalizers: [a.example/hold]}")
+			c.Do("POST", shop+"/services", "{metadata: {name: s}, spec: {selector: {a: b}, ports: [{port: 80}]}}")
+			wantAt(t, c.Do("DELETE", shop, ""), "status.phase", "Terminating")
+			all.Clients[leader].Server.Close()
+			c.Refused(403, "being terminated", "POST", shop+"/configmaps", "metadata: {name: late}")
+			c.Await(shop, "status.conditions.2.message", "a.example/hold")
+			c.Do("MERGE", shop+"/secrets/s", "metadata: {finalizers: null}")
+			c.Await(shop, "code", "404")
+			time.Sleep(10 * time.Second)
+			for kv := range node.Store.Range(t.Context(), raftstore.Range{}) {
+				if strings.Contains(kv.Key+"/", "/shop/") && !strings.Contains(kv.Key, "event") {
+					t.Errorf("%s is left", kv.Key)
+				}
 			}
-		}
-		wantAt(t, c.Get(shop+"-2/pods"), "items.#", "2")
-		c.Refused(403, "may not be deleted", "DELETE", "/api/v1/namespaces/default", "")
-	})
+			wantAt(t, c.Get(shop+"-2/pods"), "items.#", "2")
+			c.Refused(403, "may not be deleted", "DELETE", "/api/v1/namespaces/default", "")
+		})
 }
 
 func TestQuotaHoldsAgainstConcurrentCreationsAndSets(t *testing.T) {
-	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}}, func(t *testing.T, c *servertest.Cluster) {
-		const limit = coreNS + "resourcequotas/q"
-		c.Do("POST", coreNS+"resourcequotas", "{metadata: {name: q}, spec: {hard: {secrets: 3, cpu: 30m}}}")
-		c.Await(limit, "status.used.secrets", "0")
-		var wg sync.WaitGroup
-		for i := range 9 {
-			wg.Go(func() { c.Clients[i%3].Try("POST", coreNS+"secrets", "metadata: {generateName: s}") })
-		}
-		wg.Wait()
-		c.Refused(403, "exceeded quota: q, requested: secrets=1, used: secrets=3, limited: secrets=3", "POST", coreNS+"secrets", "metadata: {name: s}")
-		wantAt(t, c.Do("DELETE", coreNS+"secrets", ""), "items.#", "3")
-		c.Await(limit, "status.used.secrets", "0")
+	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
+		func(t *testing.T, c *servertest.Cluster) {
+			const limit = coreNS + "resourcequotas/q"
+			c.Do("POST", coreNS+"resourcequotas", "{metadata: {name: q}, spec: {hard: {secrets: 3, cpu: 30m}}}")
+			c.Await(limit, "status.used.secrets", "0")
+			var wg sync.WaitGroup
+			for i := range 9 {
+				wg.Go(func() { c.Clients[i%3].Try("POST", coreNS+"secrets", "metadata: {generateName: s}") })
+			}
+			wg.Wait()
+			c.Refused(403, "exceeded quota: q, requested: secrets=1, used: secrets=3, limited: secrets=3",
+				"POST", coreNS+"secrets", "metadata: {name: s}")
+			wantAt(t, c.Do("DELETE", coreNS+"secrets", ""), "items.#", "3")
+			c.Await(limit, "status.used.secrets", "0")
 
-		c.Refused(403, "must specify cpu", "POST", coreNS+"pods", "{metadata: {name: p}, spec: {containers: [{name: a, image: a}]}}")
-		c.Do("POST", appsNS+"deployments", plainDeployment("web", 5, ""))
-		time.Sleep(10 * time.Second)
-		wantAt(t, c.Get(appsNS+"deployments/web"), "status.readyReplicas", "3")
-		if a := c.Do("MERGE", limit, "spec: {hard: {limits.cpu: 1}}"); !strings.Contains(a.Header.Get("Warning"), "does not limit them") {
-			t.Errorf("no warning in %v", a.Header)
-		}
-		c.Do("DELETE", limit, "")
-		c.Await(appsNS+"deployments/web", "status.readyReplicas", "5")
-	})
+			c.Refused(403, "must specify cpu",
+				"POST", coreNS+"pods", "{metadata: {name: p}, spec: {containers: [{name: a, image: a}]}}")
+			c.Do("POST", appsNS+"deployments", plainDeployment("web", 5, ""))
+			time.Sleep(10 * time.Second)
+			wantAt(t, c.Get(appsNS+"deployments/web"), "status.readyReplicas", "3")
+			a := c.Do("MERGE", limit, "spec: {hard: {limits.cpu: 1}}")
+			if !strings.Contains(a.Header.Get("Warning"), "does not limit them") {
+				t.Errorf("no warning in %v", a.Header)
+			}
+			c.Do("DELETE", limit, "")
+			c.Await(appsNS+"deployments/web", "status.readyReplicas", "5")
+		})
 }
 
 func TestNamespaceWaitsForThePodsOfARowThatIsNotServed(t *testing.T) {
-	owner, cfg := workload.Owner[int]{Prefix: "/own/", Set: func(n int) (workload.Set, error) { return workload.Set{Replicas: n}, nil }}, servertest.Config{}
+	owner := workload.Owner[int]{
+		Prefix: "/own/",
+		Set:    func(n int) (workload.Set, error) { return workload.Set{Replicas: n}, nil },
+	}
+	cfg := servertest.Config{}
 	cfg.Cluster.Node.Controllers = []workload.Controller{owner}
 	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
 		const shop = "/api/v1/namespaces/shop"

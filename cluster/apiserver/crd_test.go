@@ -89,40 +89,48 @@ func getAsTable(c *servertest.Cluster, path string) servertest.Answer {
 }
 
 func TestCustomResourceFollowsItsSchema(t *testing.T) {
-	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}}, func(t *testing.T, c *servertest.Cluster) {
-		expectMembers(t, c.Clients[2].Do("POST", crdPath, gizmoDefinition), "status.conditions.1.type=Established", "status.acceptedNames.listKind=GizmoList", "status.storedVersions=[v1]")
-		a := c.Do("POST", gizmosV1, `{metadata: {name: a}, status: {size: 5}, spec: {size: null, odd: 1, color: red, ports: [{name: db}, {name: web, port: 80}],
+	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
+		func(t *testing.T, c *servertest.Cluster) {
+			expectMembers(t, c.Clients[2].Do("POST", crdPath, gizmoDefinition), "status.conditions.1.type=Established",
+				"status.acceptedNames.listKind=GizmoList", "status.storedVersions=[v1]")
+			a := c.Do("POST", gizmosV1, `{metadata: {name: a}, status: {size: 5}, spec: {size: null, odd: 1, color: red, ports: [{name: db}, {name: web, port: 80}],
 			inner: {apiVersion: v1, kind: Pod, free: 1, metadata: {odd: 1}}}}`)
-		expectMembers(t, a, "spec.size=1", "spec.odd=<nil>", "spec.inner.free=1", "spec.inner.metadata.odd=<nil>", "status=<nil>")
-		expectWarned(t, a, "spec.inner.metadata.odd")
-		for spec, text := range map[string]string{
-			`{size: 10}`:                       "less than or equal to 9",
-			`{size: -1}`:                       "spec.size",
-			`{color: green}`:                   `Unsupported value: "green"`,
-			`{ports: [{}]}`:                    "spec.ports[0].name: Required value",
-			`{ports: [{name: a}, {name: a}]}`:  "Duplicate value",
-			`{ports: [{name: a, port: true}]}`: "spec.ports[0].port",
-			`{inner: {kind: Pod}}`:             "spec.inner.apiVersion",
-		} {
-			c.Refused(422, text, "POST", gizmosV1, `{metadata: {name: b}, spec: `+spec+`}`)
-		}
-		c.Refused(400, "metadata", "POST", gizmosV1, `{metadata: {name: b, labels: 1}}`)
-		expectMembers(t, c.Do("POST", gizmosV1, `metadata: {name: b}`), "spec.size=1")
-		expectMembers(t, c.Do("MERGE", gizmosV1+"/a/status", `{spec: {size: 7}, status: {size: 2}}`), "spec.size=1", "metadata.generation=1")
-		expectMembers(t, c.Do("MERGE", gizmosV1+"/a/scale", `spec: {replicas: 8}`), "status.replicas=2")
-		expectMembers(t, getAsTable(c, gizmosV1+"?fieldSelector=spec.color=red"), "rows.#=1", "rows.0.cells=[a 8 80]")
-		expectMembers(t, c.Do("APPLY", gizmosV1+"/a?fieldManager=other", `{apiVersion: shop.example/v1, kind: Gizmo, spec: {ports: [{name: more}]}}`), "spec.ports.#=3")
+			expectMembers(t, a, "spec.size=1", "spec.odd=<nil>", "spec.inner.free=1", "spec.inner.metadata.odd=<nil>",
+				"status=<nil>")
+			expectWarned(t, a, "spec.inner.metadata.odd")
+			for spec, text := range map[string]string{
+				`{size: 10}`:                       "less than or equal to 9",
+				`{size: -1}`:                       "spec.size",
+				`{color: green}`:                   `Unsupported value: "green"`,
+				`{ports: [{}]}`:                    "spec.ports[0].name: Required value",
+				`{ports: [{name: a}, {name: a}]}`:  "Duplicate value",
+				`{ports: [{name: a, port: true}]}`: "spec.ports[0].port",
+				`{inner: {kind: Pod}}`:             "spec.inner.apiVersion",
+			} {
+				c.Refused(422, text, "POST", gizmosV1, `{metadata: {name: b}, spec: `+spec+`}`)
+			}
+			c.Refused(400, "metadata", "POST", gizmosV1, `{metadata: {name: b, labels: 1}}`)
+			expectMembers(t, c.Do("POST", gizmosV1, `metadata: {name: b}`), "spec.size=1")
+			expectMembers(t, c.Do("MERGE", gizmosV1+"/a/status", `{spec: {size: 7}, status: {size: 2}}`), "spec.size=1",
+				"metadata.generation=1")
+			expectMembers(t, c.Do("MERGE", gizmosV1+"/a/scale", `spec: {replicas: 8}`), "status.replicas=2")
+			expectMembers(t, getAsTable(c, gizmosV1+"?fieldSelector=spec.color=red"), "rows.#=1",
+				"rows.0.cells=[a 8 80]")
+			expectMembers(t, c.Do("APPLY", gizmosV1+"/a?fieldManager=other",
+				`{apiVersion: shop.example/v1, kind: Gizmo, spec: {ports: [{name: more}]}}`), "spec.ports.#=3")
 
-		c.Do("JSONPATCH", gizmoCRD, `[{op: add, path: `+gizmoProps+`/color/default, value: blue}, {op: add, path: `+gizmoProps+`/size/maximum, value: 3}]`)
-		expectMembers(t, c.Get(gizmosV1), "items.1.spec.color=blue")
-		c.Do("MERGE", gizmosV1+"/a", `spec: {color: blue}`) // its size is too large by now
-		c.Refused(422, "spec.size", "MERGE", gizmosV1+"/a", `spec: {size: 7}`)
+			c.Do("JSONPATCH", gizmoCRD, `[{op: add, path: `+gizmoProps+`/color/default, value: blue}, {op: add, path: `+
+				gizmoProps+`/size/maximum, value: 3}]`)
+			expectMembers(t, c.Get(gizmosV1), "items.1.spec.color=blue")
+			c.Do("MERGE", gizmosV1+"/a", `spec: {color: blue}`) // its size is too large by now
+			c.Refused(422, "spec.size", "MERGE", gizmosV1+"/a", `spec: {size: 7}`)
 
-		a = c.Do("MERGE", gizmosV2+"/b", `spec: {size: 2}`)
-		expectMembers(t, a, "apiVersion=shop.example/v2", "spec.size=2")
-		expectWarned(t, a, "deprecated")
-		c.Refused(409, ".spec.size", "APPLY", gizmosV1+"/b?fieldManager=other", `{apiVersion: shop.example/v1, kind: Gizmo, spec: {size: 3}}`)
-	})
+			a = c.Do("MERGE", gizmosV2+"/b", `spec: {size: 2}`)
+			expectMembers(t, a, "apiVersion=shop.example/v2", "spec.size=2")
+			expectWarned(t, a, "deprecated")
+			c.Refused(409, ".spec.size", "APPLY", gizmosV1+"/b?fieldManager=other",
+				`{apiVersion: shop.example/v1, kind: Gizmo, spec: {size: 3}}`)
+		})
 }
 
 func TestCustomDefinitionIsValidated(t *testing.T) {
@@ -145,7 +153,8 @@ func TestCustomDefinitionIsValidated(t *testing.T) {
 			c.Refused(422, bad[2], "POST", crdPath, strings.ReplaceAll(gizmoDefinition, bad[0], bad[1]))
 		}
 		renamed := func(plural, kind, group string) string {
-			return strings.NewReplacer("metadata: {", "metadata: {annotations: {api-approved.kubernetes.io: unapproved}, ",
+			return strings.NewReplacer("metadata: {",
+				"metadata: {annotations: {api-approved.kubernetes.io: unapproved}, ",
 				"gizmos", plural, "Gizmo", kind, "shop.example", group).Replace(gizmoDefinition)
 		}
 		c.Refused(422, "must differ", "POST", crdPath, renamed("roles", "Other", "rbac.authorization.k8s.io"))
@@ -156,7 +165,8 @@ func TestCustomDefinitionIsValidated(t *testing.T) {
 		c.Do("POST", crdPath, renamed("others", "Other", "shop.example"))
 
 		const gateway = "gateway.networking.k8s.io"
-		c.Do("POST", "/apis/"+gateway+"/v1/gatewayclasses", `{metadata: {name: kept}, spec: {controllerName: example.com/other}}`)
+		c.Do("POST", "/apis/"+gateway+"/v1/gatewayclasses",
+			`{metadata: {name: kept}, spec: {controllerName: example.com/other}}`)
 		expectWarned(t, c.Do("POST", crdPath, renamed("gatewayclasses", "GatewayClass", gateway)), "changes nothing")
 		c.Refused(404, "", "GET", "/apis/"+gateway+"/v2/gatewayclasses", "")
 		c.Do("DELETE", crdPath+"/gatewayclasses."+gateway, "")
@@ -173,7 +183,9 @@ func TestCustomDefinitionGoesWithItsObjects(t *testing.T) {
 		c.Do("POST", crdPath, strings.ReplaceAll(gizmoDefinition, "shop.example", "other.example"))
 		c.Do("POST", gizmosV1, `metadata: {name: free}`)
 		held := c.Do("POST", gizmosV1, `metadata: {name: held, finalizers: [shop.example/hold]}`)
-		c.Do("POST", hookedMaps, `metadata: {name: owned, ownerReferences: [{apiVersion: shop.example/v1, kind: Gizmo, name: held, uid: `+held.At("metadata.uid")+`}]}`)
+		c.Do("POST", hookedMaps,
+			`metadata: {name: owned, ownerReferences: [{apiVersion: shop.example/v1, kind: Gizmo, name: held, uid: `+
+				held.At("metadata.uid")+`}]}`)
 		c.Do("DELETE", gizmoCRD, "")
 		c.Await(gizmosV1+"/free", "code", "404")
 		c.Refused(403, "being deleted", "POST", gizmosV1, `metadata: {name: late}`)
@@ -181,7 +193,8 @@ func TestCustomDefinitionGoesWithItsObjects(t *testing.T) {
 		c.Do("MERGE", gizmosV1+"/held", `metadata: {finalizers: []}`)
 		c.Await(gizmoCRD, "code", "404")
 		began := time.Now()
-		if events, _ := io.ReadAll(watch.Body); strings.Count(string(events), `"DELETED"`) != 2 || time.Since(began) > time.Second {
+		events, _ := io.ReadAll(watch.Body)
+		if strings.Count(string(events), `"DELETED"`) != 2 || time.Since(began) > time.Second {
 			t.Errorf("after %v the watch has ended with %s", time.Since(began), events)
 		}
 		c.Refused(404, "", "GET", "/apis/shop.example/v1", "")
@@ -197,23 +210,34 @@ func TestCustomResourceIsConvertedByWebhook(t *testing.T) {
 		hooks.HandleFunc("/convert", func(w http.ResponseWriter, r *http.Request) {
 			var review apiextensionsv1.ConversionReview
 			_ = json.NewDecoder(r.Body).Decode(&review)
-			review.Response = &apiextensionsv1.ConversionResponse{UID: review.Request.UID, Result: metav1.Status{Status: metav1.StatusSuccess}}
+			review.Response = &apiextensionsv1.ConversionResponse{
+				UID:    review.Request.UID,
+				Result: metav1.Status{Status: metav1.StatusSuccess},
+			}
 			for _, raw := range review.Request.Objects {
-				o, _ := kube.Decode([]byte(strings.NewReplacer(`"size"`, `"count"`, `"count"`, `"size"`).Replace(string(raw.Raw))))
+				o, _ := kube.Decode(
+					[]byte(strings.NewReplacer(`"size"`, `"count"`, `"count"`, `"size"`).Replace(string(raw.Raw))),
+				)
 				o.SetAPIVersion(review.Request.DesiredAPIVersion)
 				if renames.Load() {
 					o.SetName("other")
 				}
 				o.SetFinalizers([]string{"shop.example/smuggled"})
-				review.Response.ConvertedObjects = append(review.Response.ConvertedObjects, runtime.RawExtension{Raw: kube.Encode(o.Object)})
+				review.Response.ConvertedObjects = append(review.Response.ConvertedObjects, runtime.RawExtension{
+					Raw: kube.Encode(o.Object),
+				})
 			}
 			_, _ = w.Write(kube.Encode(review))
 		})
-		c.Do("POST", crdPath, gizmoDefinition+"  conversion: {strategy: Webhook, webhook: {conversionReviewVersions: [v1], "+hooks.clientConfig("convert")+"}}")
+		c.Do("POST", crdPath, gizmoDefinition+
+			"  conversion: {strategy: Webhook, webhook: {conversionReviewVersions: [v1], "+
+			hooks.clientConfig("convert")+"}}")
 		c.Do("POST", gizmosV2, `{metadata: {name: a}, spec: {count: 3}}`)
-		c.Do("JSONPATCH", gizmoCRD, `[{op: add, path: /spec/versions/0/storage, value: false}, {op: add, path: /spec/versions/1/storage, value: true}]`)
+		c.Do("JSONPATCH", gizmoCRD,
+			`[{op: add, path: /spec/versions/0/storage, value: false}, {op: add, path: /spec/versions/1/storage, value: true}]`)
 		c.Do("POST", gizmosV1, `{metadata: {name: b}, spec: {size: 4}}`)
-		expectMembers(t, c.Get(gizmosV1), "items.0.spec.size=3", "items.1.spec.size=4", "items.1.metadata.finalizers=<nil>")
+		expectMembers(t, c.Get(gizmosV1), "items.0.spec.size=3", "items.1.spec.size=4",
+			"items.1.metadata.finalizers=<nil>")
 		expectMembers(t, c.Get(gizmosV2), "items.0.spec.count=3", "items.1.spec.count=4")
 		c.Refused(422, "storedVersions", "JSONPATCH", gizmoCRD, `[{op: remove, path: /spec/versions/0}]`)
 
@@ -228,7 +252,8 @@ func TestCustomResourceIsConvertedByWebhook(t *testing.T) {
 
 func TestCustomRulesWarnWithoutCEL(t *testing.T) {
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
-		expectWarned(t, c.Do("POST", crdPath, strings.Replace(gizmoDefinition, "maximum: 9", "x-kubernetes-validations: [{rule: self < 2}]", 1)), "Config.Rules")
+		expectWarned(t, c.Do("POST", crdPath, strings.Replace(gizmoDefinition, "maximum: 9",
+			"x-kubernetes-validations: [{rule: self < 2}]", 1)), "Config.Rules")
 		expectWarned(t, c.Do("POST", gizmosV1, `{metadata: {name: a}, spec: {size: 3}}`), "Config.Rules")
 	})
 }
@@ -240,17 +265,18 @@ func TestCustomResourceKeepsTheFieldsOfANewerSchema(t *testing.T) {
 		}
 		return nil
 	}
-	servertest.Run(t, servertest.Config{Server: func(c *apiserver.Config) { c.Admit = admit }}, func(t *testing.T, c *servertest.Cluster) {
-		c.Do("POST", crdPath, gizmoDefinition)
-		c.Do("POST", gizmosV1, `metadata: {name: a}`)
-		var slow sync.WaitGroup
-		slow.Go(func() {
-			c.As("slow", "system:masters").Refused(503, "try again", "MERGE", gizmosV1+"/a", `spec: {size: 2}`)
+	servertest.Run(t, servertest.Config{Server: func(c *apiserver.Config) { c.Admit = admit }},
+		func(t *testing.T, c *servertest.Cluster) {
+			c.Do("POST", crdPath, gizmoDefinition)
+			c.Do("POST", gizmosV1, `metadata: {name: a}`)
+			var slow sync.WaitGroup
+			slow.Go(func() {
+				c.As("slow", "system:masters").Refused(503, "try again", "MERGE", gizmosV1+"/a", `spec: {size: 2}`)
+			})
+			time.Sleep(time.Second)
+			c.Do("JSONPATCH", gizmoCRD, `[{op: add, path: `+gizmoProps+`/added, value: {type: string}}]`)
+			c.Do("MERGE", gizmosV1+"/a", `spec: {added: kept}`)
+			slow.Wait()
+			expectMembers(t, c.Get(gizmosV1+"/a"), "spec.added=kept")
 		})
-		time.Sleep(time.Second)
-		c.Do("JSONPATCH", gizmoCRD, `[{op: add, path: `+gizmoProps+`/added, value: {type: string}}]`)
-		c.Do("MERGE", gizmosV1+"/a", `spec: {added: kept}`)
-		slow.Wait()
-		expectMembers(t, c.Get(gizmosV1+"/a"), "spec.added=kept")
-	})
 }

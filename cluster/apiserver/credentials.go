@@ -18,11 +18,12 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Kubeconfig returns a file for kubectl, with a new client certificate that all servers of the cluster take for ttl, from 1 s. It names
-// the first of Config.Hosts, or else the address that the server listens on or its node's. Like the methods below, it waits until the
-// server is ready, and needs a majority.
+// Kubeconfig returns a file for kubectl, with a new client certificate that all servers of the cluster take for ttl,
+// from 1 s. It names the first of Config.Hosts, or else the address that the server listens on or its node's. Like the
+// methods below, it waits until the server is ready, and needs a majority.
 //
-// Errors: joined *clusterparts.FieldErrors, also for a user with Extra and without Config.Listen; those of [Server.WaitReady] and the store.
+// Errors: joined *clusterparts.FieldErrors, also for a user with Extra and without Config.Listen; those of
+// [Server.WaitReady] and the store.
 func (s *Server) Kubeconfig(ctx context.Context, u User, ttl time.Duration) ([]byte, error) {
 	return s.wiring.makeKubeconfig(ctx, u, ttl)
 }
@@ -34,18 +35,20 @@ func (s *Server) Token(ctx context.Context, u User, ttl time.Duration) (string, 
 	return s.wiring.makeToken(ctx, u, ttl)
 }
 
-// CA returns the certificate that clients verify the servers by, in PEM. Errors: those of [Server.WaitReady] and the store.
+// CA returns the certificate that clients verify the servers by, in PEM. Errors: those of [Server.WaitReady] and the
+// store.
 func (s *Server) CA(ctx context.Context) ([]byte, error) { return s.wiring.currentCA(ctx) }
 
-// Revoke ends all certificates and tokens that the user with this name has got so far, and within 10 s their streams. Later ones work.
-// It has no effect on what Config.Authenticate accepts. Errors: a *clusterparts.FieldError; those of [Server.WaitReady] and the store.
+// Revoke ends all certificates and tokens that the user with this name has got so far, and within 10 s their streams.
+// Later ones work. It has no effect on what Config.Authenticate accepts. Errors: a *clusterparts.FieldError; those of
+// [Server.WaitReady] and the store.
 func (s *Server) Revoke(ctx context.Context, user string) error {
 	return s.wiring.revokeUser(ctx, user)
 }
 
-// RotateAuthority replaces the keys of certificates and tokens, and so ends all of these at once. Each user needs a new kubeconfig, and
-// pods get new files within a minute. It does not wait until the server is ready, so it also helps after a restore without the key of
-// Secrets. Errors: those of the store, and why the server stopped.
+// RotateAuthority replaces the keys of certificates and tokens, and so ends all of these at once. Each user needs a new
+// kubeconfig, and pods get new files within a minute. It does not wait until the server is ready, so it also helps
+// after a restore without the key of Secrets. Errors: those of the store, and why the server stopped.
 func (s *Server) RotateAuthority(ctx context.Context) error { return s.wiring.rotateAuthority(ctx) }
 
 type credentialWiring interface {
@@ -88,7 +91,11 @@ func (w *wiring) makeKubeconfig(ctx context.Context, u User, ttl time.Duration) 
 		errs.Add("Extra", "has no place in a certificate; a token has")
 	}
 	if w.listener == nil {
-		return nil, &clusterparts.FieldError{Object: "apiserver.Config", Path: "Listen", Reason: "is required for a kubeconfig"}
+		return nil, &clusterparts.FieldError{
+			Object: "apiserver.Config",
+			Path:   "Listen",
+			Reason: "is required for a kubeconfig",
+		}
 	}
 	a, err := w.awaitAuthority(ctx, errs.Err())
 	if err != nil {
@@ -108,7 +115,9 @@ func (w *wiring) makeKubeconfig(ctx context.Context, u User, ttl time.Duration) 
 	user := u.Name + "@" + name
 	return json.MarshalIndent(object{
 		"apiVersion": "v1", "kind": "Config", "current-context": user,
-		"clusters": []object{{"name": name, "cluster": object{"server": "https://" + addr, "certificate-authority-data": a.PEM}}},
+		"clusters": []object{
+			{"name": name, "cluster": object{"server": "https://" + addr, "certificate-authority-data": a.PEM}},
+		},
 		"users":    []object{{"name": user, "user": object{"client-certificate-data": cert, "client-key-data": key}}},
 		"contexts": []object{{"name": user, "context": object{"cluster": name, "user": user}}},
 	}, "", "  ")

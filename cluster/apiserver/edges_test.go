@@ -26,7 +26,8 @@ func TestOwnerThatDoesNotDecodeKeepsItsDependents(t *testing.T) {
 		store := c.Node("n1").Store
 		for _, key := range []string{"/rooms/a", "/rooms/default/a"} {
 			_, err1 := store.Put(t.Context(), key, []byte(`{"players":1}`))
-			c.Do("POST", leasesNS, "metadata: {name: a, "+ownedByAll(c.Get("/apis/game.example/v1/namespaces/default/rooms/a"))+"}")
+			c.Do("POST", leasesNS, "metadata: {name: a, "+
+				ownedByAll(c.Get("/apis/game.example/v1/namespaces/default/rooms/a"))+"}")
 			_, err2 := store.Put(t.Context(), key, []byte(`{"players":["as a later version writes them"]}`))
 			time.Sleep(10 * time.Second)
 			c.Get(leasesNS + "/a")
@@ -68,7 +69,8 @@ func TestSlowWatchPrunesNothingByAnEarlierSchema(t *testing.T) {
 		c.Do("JSONPATCH", gizmoCRD, "[{op: add, path: "+gizmoProps+"/shape, value: {type: string}}]")
 		c.Do("POST", gizmosV1, "{metadata: {name: late}, spec: {shape: round}}")
 		synctest.Wait()
-		if all, err := io.ReadAll(events); err != nil || bytes.Contains(all, []byte(`"late"`)) && !bytes.Contains(all, []byte("round")) {
+		all, err := io.ReadAll(events)
+		if err != nil || bytes.Contains(all, []byte(`"late"`)) && !bytes.Contains(all, []byte("round")) {
 			t.Errorf("the watch has the object without its new field, or fails: %v", err)
 		}
 	})
@@ -102,9 +104,11 @@ func TestCloseDoesNotWaitForStalledClients(t *testing.T) {
 
 func TestPanicIsNotShownToTheClient(t *testing.T) {
 	servertest.Run(t, servertest.Config{Server: func(c *apiserver.Config) {
-		c.Logger, c.Authenticate = slog.New(slog.DiscardHandler), func(*http.Request) (*apiserver.User, error) { panic("private") }
+		c.Logger = slog.New(slog.DiscardHandler)
+		c.Authenticate = func(*http.Request) (*apiserver.User, error) { panic("private") }
 	}}, func(t *testing.T, c *servertest.Cluster) {
-		if a := c.Try("GET", leasesNS, ""); a.Code != 500 || strings.Contains(a.Body, "private") || strings.Contains(a.Body, "goroutine") {
+		a := c.Try("GET", leasesNS, "")
+		if a.Code != 500 || strings.Contains(a.Body, "private") || strings.Contains(a.Body, "goroutine") {
 			t.Errorf("%d %.200s", a.Code, a.Body)
 		}
 	})

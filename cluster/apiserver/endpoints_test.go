@@ -15,43 +15,52 @@ import (
 const endpointSlices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
 
 func TestEndpointsFollowTheSelectorOnEveryServer(t *testing.T) {
-	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}}, func(t *testing.T, c *servertest.Cluster) {
-		const ofWeb, web = endpointSlices + "?labelSelector=kubernetes.io/service-name=my-web", rowsCore + "endpoints/my-web"
-		scale := func(replicas int) {
-			rowsMust(c.Nodes()[0].Sets.Put(t.Context(), "default/web", workload.Set{Replicas: replicas, Pod: workload.Pod{Labels: clusterparts.Labels{"app": "web"}}}))
-			c.Await(web, "subsets.0.addresses.#", fmt.Sprint(replicas))
-			time.Sleep(time.Second)
-		}
-		service := c.Do("POST", rowsCore+"services", "{metadata: {name: my-web}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: 81}]}}")
-		c.Await(ofWeb, "items.0.metadata.ownerReferences.0.uid", string(service.GetUID()))
-		scale(105)
-		all := c.Get(ofWeb)
-		pod := c.Get(rowsCore + "pods/" + all.At("items.0.endpoints.0.targetRef.name"))
-		rowsWant(t, all, "items.#", "2", "items.0.ports.0.port", "81", "items.0.endpoints.0.targetRef.uid", string(pod.GetUID()))
-		rowsWant(t, c.Clients[2].Get(ofWeb), "items", all.At("items"))
+	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
+		func(t *testing.T, c *servertest.Cluster) {
+			const ofWeb, web = endpointSlices + "?labelSelector=kubernetes.io/service-name=my-web",
+				rowsCore + "endpoints/my-web"
+			scale := func(replicas int) {
+				rowsMust(c.Nodes()[0].Sets.Put(t.Context(), "default/web", workload.Set{
+					Replicas: replicas,
+					Pod:      workload.Pod{Labels: clusterparts.Labels{"app": "web"}},
+				}))
+				c.Await(web, "subsets.0.addresses.#", fmt.Sprint(replicas))
+				time.Sleep(time.Second)
+			}
+			service := c.Do("POST", rowsCore+"services",
+				"{metadata: {name: my-web}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: 81}]}}")
+			c.Await(ofWeb, "items.0.metadata.ownerReferences.0.uid", string(service.GetUID()))
+			scale(105)
+			all := c.Get(ofWeb)
+			pod := c.Get(rowsCore + "pods/" + all.At("items.0.endpoints.0.targetRef.name"))
+			rowsWant(t, all, "items.#", "2", "items.0.ports.0.port", "81",
+				"items.0.endpoints.0.targetRef.uid", string(pod.GetUID()))
+			rowsWant(t, c.Clients[2].Get(ofWeb), "items", all.At("items"))
 
-		slice := endpointSlices + "/" + all.At("items.0.metadata.name")
-		c.Refused(403, "selector", "MERGE", slice, "metadata: {labels: {a: b}}")
-		c.Do("DELETE", slice, "")
-		if seen := c.Watch(ofWeb + "&resourceVersion=" + all.GetResourceVersion()); len(seen) != 2 || seen[0].At("type") != "DELETED" || seen[1].At("type") != "ADDED" {
-			t.Errorf("%d events", len(seen))
-		}
+			slice := endpointSlices + "/" + all.At("items.0.metadata.name")
+			c.Refused(403, "selector", "MERGE", slice, "metadata: {labels: {a: b}}")
+			c.Do("DELETE", slice, "")
+			seen := c.Watch(ofWeb + "&resourceVersion=" + all.GetResourceVersion())
+			if len(seen) != 2 || seen[0].At("type") != "DELETED" || seen[1].At("type") != "ADDED" {
+				t.Errorf("%d events", len(seen))
+			}
 
-		leader := slices.IndexFunc(c.Clients, func(s *servertest.Client) bool { return s.Server.Stats().Leading })
-		c.Clients[leader].Server.Close()
-		c.Client = c.Clients[(leader+1)%3]
-		scale(1)
-		c.Await(ofWeb, "items.#", "1")
-		c.Do("DELETE", rowsCore+"services/my-web", "")
-		c.Await(web, "code", "404")
-		c.Await(ofWeb, "items.#", "0")
-	})
+			leader := slices.IndexFunc(c.Clients, func(s *servertest.Client) bool { return s.Server.Stats().Leading })
+			c.Clients[leader].Server.Close()
+			c.Client = c.Clients[(leader+1)%3]
+			scale(1)
+			c.Await(ofWeb, "items.#", "1")
+			c.Do("DELETE", rowsCore+"services/my-web", "")
+			c.Await(web, "code", "404")
+			c.Await(ofWeb, "items.#", "0")
+		})
 }
 
 func TestEndpointsOfClientsAreMirrored(t *testing.T) {
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		const ofDB = endpointSlices + "?labelSelector=kubernetes.io/service-name=db"
-		c.Do("POST", rowsCore+"endpoints", "{metadata: {name: db}, subsets: [{addresses: [{ip: 192.0.2.1}], ports: [{port: 1}]}]}")
+		c.Do("POST", rowsCore+"endpoints",
+			"{metadata: {name: db}, subsets: [{addresses: [{ip: 192.0.2.1}], ports: [{port: 1}]}]}")
 		mirror := c.Await(ofDB, "items.0.endpoints.0.addresses.0", "192.0.2.1")
 		c.Refused(403, "mirrors", "DELETE", endpointSlices+"/"+mirror.At("items.0.metadata.name"), "")
 		c.Do("DELETE", rowsCore+"endpoints/db", "")
@@ -63,7 +72,8 @@ func TestEndpointsOfClientsAreMirrored(t *testing.T) {
 
 func TestServiceChangesBetweenSelectorAndEndpoints(t *testing.T) {
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
-		const mirrors = endpointSlices + "?labelSelector=kubernetes.io/service-name=db,endpointslice.kubernetes.io/managed-by=clusterparts-endpoints"
+		const mirrors = endpointSlices +
+			"?labelSelector=kubernetes.io/service-name=db,endpointslice.kubernetes.io/managed-by=clusterparts-endpoints"
 		const outside = "{metadata: {name: db}, subsets: [{addresses: [{ip: 192.0.2.1}], ports: [{port: 1}]}]}"
 		c.Do("POST", rowsCore+"services", "{metadata: {name: db}, spec: {ports: [{port: 1}]}}")
 		for range 2 { // the second time, the copier is resting

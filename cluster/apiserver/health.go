@@ -15,7 +15,12 @@ import (
 
 func serveVersion(w http.ResponseWriter, _ *http.Request, _ *kube.Request) error {
 	kube.WriteJSON(w, http.StatusOK, kube.Encode(kubeversion.Info{
-		Major: "1", Minor: kube.Minor, GitVersion: kube.Release, GoVersion: runtime.Version(), Compiler: runtime.Compiler, Platform: runtime.GOOS + "/" + runtime.GOARCH,
+		Major:      "1",
+		Minor:      kube.Minor,
+		GitVersion: kube.Release,
+		GoVersion:  runtime.Version(),
+		Compiler:   runtime.Compiler,
+		Platform:   runtime.GOOS + "/" + runtime.GOARCH,
 	}))
 	return nil
 }

@@ -42,8 +42,16 @@ func (w *wiring) serveListener() {
 	defer connections.Wait()
 	strangers := &ratelimit.Connections{Max: w.cfg.Limits.AnonymousConnections}
 	server := &http.Server{
-		Handler: w, TLSConfig: w.tls, ReadHeaderTimeout: 30 * time.Second, IdleTimeout: 90 * time.Second, MaxHeaderBytes: 256 << 10,
-		HTTP2:       &http.HTTP2Config{MaxConcurrentStreams: 1000, SendPingTimeout: 2 * time.Minute, WriteByteTimeout: requestTimeout},
+		Handler:           w,
+		TLSConfig:         w.tls,
+		ReadHeaderTimeout: 30 * time.Second,
+		IdleTimeout:       90 * time.Second,
+		MaxHeaderBytes:    256 << 10,
+		HTTP2: &http.HTTP2Config{
+			MaxConcurrentStreams: 1000,
+			SendPingTimeout:      2 * time.Minute,
+			WriteByteTimeout:     requestTimeout,
+		},
 		ErrorLog:    slog.NewLogLogger(w.cfg.Logger.Handler(), slog.LevelDebug), // anybody can fail a handshake
 		BaseContext: func(net.Listener) context.Context { return w.life },
 		ConnContext: strangers.Add,
@@ -109,14 +117,15 @@ func (w *wiring) serveRequest(out http.ResponseWriter, r *http.Request, q *kube.
 	return w.guard(out, r.WithContext(ctx), q, w.routeRequest)
 }
 
-// cutOffWhenLate frees the request of a client that does not send or read: after limit, or a second after life has ended. With HTTP/2,
-// setting deadlines at once would cost each request two messages to its connection's goroutine.
+// cutOffWhenLate frees the request of a client that does not send or read: after limit, or a second after life has
+// ended. With HTTP/2, setting deadlines at once would cost each request two messages to its connection's goroutine.
 func cutOffWhenLate(life context.Context, out http.ResponseWriter, limit time.Duration) (finish func()) {
 	var once sync.Once // out must not be used after its handler
 	timer := time.AfterFunc(limit, func() {
 		once.Do(func() {
 			c := http.NewResponseController(out)
-			_, _ = c.SetReadDeadline(time.Now()), c.SetWriteDeadline(time.Now()) // an application's own server may have none
+			// An application's own server may have none.
+			_, _ = c.SetReadDeadline(time.Now()), c.SetWriteDeadline(time.Now())
 		})
 	})
 	stop := context.AfterFunc(life, func() { timer.Reset(time.Second) })
@@ -146,7 +155,8 @@ func (w *wiring) routeRequest(out http.ResponseWriter, r *http.Request, q *kube.
 	return serve(out, r, q)
 }
 
-// requests counts them, and lets Close wait for those that came through Server.Handler or have taken their connection over.
+// requests counts them, and lets Close wait for those that came through Server.Handler or have taken their connection
+// over.
 type requests struct {
 	all, refused, failed atomic.Uint64
 	streams              atomic.Int64

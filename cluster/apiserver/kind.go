@@ -18,14 +18,16 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// Kind is a table of the application's as a kind of the API, for Config.Kinds. [KindOf] makes one, whose fields may then be changed.
+// Kind is a table of the application's as a kind of the API, for Config.Kinds. [KindOf] makes one, whose fields may
+// then be changed.
 type Kind struct {
 	// Plural names it in paths and roles. Default: the kind's regular English plural, in lower case.
 	Plural string
 	// ShortNames are further names for kubectl. Default: none.
 	ShortNames []string
-	// Namespaced means that a key is namespace/name; one without a slash is shown in "default". The rows are then deleted with their
-	// namespace. Otherwise a key is the name. Rows with further slashes are not shown. KindOf sets it for a *workload.Table.
+	// Namespaced means that a key is namespace/name; one without a slash is shown in "default". The rows are then
+	// deleted with their namespace. Otherwise a key is the name. Rows with further slashes are not shown. KindOf sets
+	// it for a *workload.Table.
 	Namespaced bool
 
 	apiVersion, name string
@@ -42,8 +44,8 @@ type Table[T any] interface {
 //
 //	apiserver.KindOf(rooms, "game.example/v1", "Room")
 //
-// Writes go through the table, so its Codec and Admit hold. The objects of a *workload.Table also have a status. [Open] reports what is
-// wrong with the arguments.
+// Writes go through the table, so its Codec and Admit hold. The objects of a *workload.Table also have a status. [Open]
+// reports what is wrong with the arguments.
 func KindOf[T any](rows Table[T], apiVersion, kind string) Kind {
 	k := Kind{apiVersion: apiVersion, name: kind}
 	t, _ := rows.(*table.Table[T])
@@ -73,8 +75,12 @@ func (k Kind) namedType() *kube.Type {
 	kind := schema.FromAPIVersionAndKind(k.apiVersion, k.name)
 	singular := strings.ToLower(k.name)
 	return &kube.Type{
-		GroupVersionKind: kind, Plural: cmp.Or(k.Plural, pluralOf(singular)), Singular: singular, ListKind: k.name + "List",
-		ShortNames: slices.Clone(k.ShortNames), Namespaced: k.Namespaced,
+		GroupVersionKind: kind,
+		Plural:           cmp.Or(k.Plural, pluralOf(singular)),
+		Singular:         singular,
+		ListKind:         k.name + "List",
+		ShortNames:       slices.Clone(k.ShortNames),
+		Namespaced:       k.Namespaced,
 	}
 }
 

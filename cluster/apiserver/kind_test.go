@@ -30,7 +30,9 @@ func TestKindOfATable(t *testing.T) {
 	var rooms *table.Table[gameRoom]
 	servertest.Run(t, servertest.Config{Server: func(c *apiserver.Config) {
 		rooms = table.New[gameRoom](c.Node.Store, "/rooms/")
-		rooms.Codec.Decode = func(data []byte, r *gameRoom) error { return gob.NewDecoder(bytes.NewReader(data)).Decode(r) }
+		rooms.Codec.Decode = func(data []byte, r *gameRoom) error {
+			return gob.NewDecoder(bytes.NewReader(data)).Decode(r)
+		}
 		rooms.Codec.Encode = func(r gameRoom) ([]byte, error) {
 			var b bytes.Buffer
 			err := gob.NewEncoder(&b).Encode(r)
@@ -47,15 +49,19 @@ func TestKindOfATable(t *testing.T) {
 		c.Kinds = []apiserver.Kind{apiserver.KindOf(rooms, "game.example/v1", "Room")}
 	}}, func(t *testing.T, c *servertest.Cluster) {
 		since := c.Get(path).GetResourceVersion()
-		if _, err := rooms.Put(t.Context(), "lobby", gameRoom{Map: "dust", Round: time.Minute, Secret: "kept"}); err != nil {
+		_, err := rooms.Put(t.Context(), "lobby", gameRoom{Map: "dust", Round: time.Minute, Secret: "kept"})
+		if err != nil {
 			t.Fatal(err)
 		}
-		expectMembers(t, c.Watch(path + "?resourceVersion=" + since)[0], "type=ADDED", "object.spec.map=dust", "object.spec.Secret=<nil>")
+		expectMembers(t, c.Watch(path + "?resourceVersion=" + since)[0], "type=ADDED", "object.spec.map=dust",
+			"object.spec.Secret=<nil>")
 		expectMembers(t, getAsTable(c, path+"?fieldSelector=spec.map=dust"), "rows.0.cells=[lobby dust 0 1m0s 1s]")
 		expectMembers(t, c.Do("MERGE", path+"/lobby", `metadata: {labels: {a: b}}`), "metadata.generation=1")
-		applied := c.Do("APPLY", path+"/lobby?fieldManager=m", `{apiVersion: game.example/v1, kind: Room, spec: {players: 3, next: {map: ice}}}`)
+		applied := c.Do("APPLY", path+"/lobby?fieldManager=m",
+			`{apiVersion: game.example/v1, kind: Room, spec: {players: 3, next: {map: ice}}}`)
 		expectMembers(t, applied, "metadata.generation=2", "metadata.labels.a=b")
-		if row, err := rooms.Get(t.Context(), "lobby"); err != nil || row.Value.Players != 3 || row.Value.Secret != "kept" || row.Value.Next.Map != "ice" {
+		if row, err := rooms.Get(t.Context(), "lobby"); err != nil || row.Value.Players != 3 ||
+			row.Value.Secret != "kept" || row.Value.Next.Map != "ice" {
 			t.Errorf("the row is %+v, %v", row, err)
 		}
 		c.Refused(403, "it has players", "DELETE", path+"/lobby", "")
@@ -66,15 +72,20 @@ func TestKindOfATable(t *testing.T) {
 		c.Do("DELETE", path+"/b", "")
 		c.Do("MERGE", path+"/b", `metadata: {finalizers: []}`)
 		expectMembers(t, c.Get(path), "items.#=1")
-		c.Refused(422, "must differ", "POST", crdPath, strings.NewReplacer("shop.", "game.", "Gizmo", "Room").Replace(gizmoDefinition))
+		c.Refused(422, "must differ",
+			"POST", crdPath, strings.NewReplacer("shop.", "game.", "Gizmo", "Room").Replace(gizmoDefinition))
 
 		node, good := c.Nodes()[0], apiserver.KindOf(rooms, "game.example/v1", "Room")
 		for text, bad := range map[string]apiserver.Kind{
-			"KindOf": {}, "shares a name": good, "overlaps": apiserver.KindOf(node.Sets, "game.example/v1", "Set"),
-			"apiVersion": apiserver.KindOf(rooms, "v1", "Hall"), "DNS label": apiserver.KindOf(rooms, "game.example/v1", "A hall"),
+			"KindOf":        {},
+			"shares a name": good,
+			"overlaps":      apiserver.KindOf(node.Sets, "game.example/v1", "Set"),
+			"apiVersion":    apiserver.KindOf(rooms, "v1", "Hall"),
+			"DNS label":     apiserver.KindOf(rooms, "game.example/v1", "A hall"),
 		} {
 			_, err := apiserver.Open(apiserver.Config{Node: node, Kinds: []apiserver.Kind{good, bad}})
-			if fault, _ := errors.AsType[*clusterparts.FieldError](err); fault == nil || fault.Path != "Kinds[1]" || !strings.Contains(fault.Reason, text) {
+			fault, _ := errors.AsType[*clusterparts.FieldError](err)
+			if fault == nil || fault.Path != "Kinds[1]" || !strings.Contains(fault.Reason, text) {
 				t.Errorf("%s: %v", text, err)
 			}
 		}
@@ -83,7 +94,10 @@ func TestKindOfATable(t *testing.T) {
 
 func TestKindOfAnOwner(t *testing.T) {
 	const path = "/apis/game.example/v1/namespaces/default/matches"
-	owner := workload.Owner[gameRoom]{Prefix: "/matches/", Set: func(r gameRoom) (workload.Set, error) { return workload.Set{Replicas: r.Players}, nil }}
+	owner := workload.Owner[gameRoom]{
+		Prefix: "/matches/",
+		Set:    func(r gameRoom) (workload.Set, error) { return workload.Set{Replicas: r.Players}, nil },
+	}
 	cfg := servertest.Config{Server: func(c *apiserver.Config) {
 		c.Kinds = []apiserver.Kind{apiserver.KindOf(owner.Table(c.Node.Store), "game.example/v1", "Match")}
 	}}
@@ -108,7 +122,8 @@ func TestKindOfAnOwner(t *testing.T) {
 		const first, cupPods = "/apis/game.example/v1/namespaces/cup/matches/first", "/api/v1/namespaces/cup/pods"
 		c.Refused(403, "cannot outlive", "DELETE", first, "propagationPolicy: Orphan")
 		held, before := c.Do("MERGE", first, "metadata: {finalizers: [game.example/save]}"), c.Get(cupPods)
-		wantAt(t, before, "items.0.metadata.ownerReferences.0.kind", "Match", "items.0.metadata.ownerReferences.0.uid", string(held.GetUID()))
+		wantAt(t, before, "items.0.metadata.ownerReferences.0.kind", "Match",
+			"items.0.metadata.ownerReferences.0.uid", string(held.GetUID()))
 		c.Do("DELETE", "/api/v1/namespaces/cup", "")
 		for _, ev := range c.Watch(cupPods + "?resourceVersion=" + before.GetResourceVersion()) {
 			if ev.At("type") == "ADDED" {

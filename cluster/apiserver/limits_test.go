@@ -82,12 +82,17 @@ func TestBodiesWithTooManyItemsAreRefused(t *testing.T) {
 			return string(binary.AppendUvarint([]byte{0x12}, uint64(len(content)))) + content
 		}
 		proto, empty := c.With("Content-Type", runtime.ContentTypeProtobuf), strings.Repeat(second(""), 100_001)
-		proto.Refused(400, "body cannot be decoded: it has more than 100000 items", "POST", core+"pods", "k8s\x00"+second(second(empty)))
+		proto.Refused(400, "body cannot be decoded: it has more than 100000 items",
+			"POST", core+"pods", "k8s\x00"+second(second(empty)))
 		proto.Refused(400, "wire type", "POST", core+"secrets", "k8s\x00"+second(second("\x10\x02")+second("")))
-		secret, _ := (&corev1.Secret{ObjectMeta: metav1.ObjectMeta{Name: "a"}, Data: map[string][]byte{"a": []byte(empty)}}).Marshal()
+		secret, _ := (&corev1.Secret{
+			ObjectMeta: metav1.ObjectMeta{Name: "a"},
+			Data:       map[string][]byte{"a": []byte(empty)},
+		}).Marshal()
 		proto.Do("POST", core+"secrets", "k8s\x00"+second(string(secret)))
 		for method, path := range map[string]string{"POST": "pods", "APPLY": "pods/a?fieldManager=m"} {
-			body := `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"a"},"spec":{"containers":[` + strings.Repeat("{},null,", 50_000) + `{}]}}`
+			body := `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"a"},"spec":{"containers":[` +
+				strings.Repeat("{},null,", 50_000) + `{}]}}`
 			c.With("Content-Type", "application/json").Refused(400, "100000 items", method, core+path, body)
 		}
 	})
@@ -108,7 +113,8 @@ func TestServerRestartsOverQuota(t *testing.T) {
 		}
 		again := servertest.Serve(t, c.Node("n1"), nil)
 		again.Refused(507, "quota", "POST", accessMaps, "metadata: {name: a}")
-		again = withBearer(again, rowsMust(again.Server.Token(t.Context(), apiserver.User{Name: "ann", Groups: []string{"system:masters"}}, time.Hour)))
+		again = withBearer(again, rowsMust(again.Server.Token(t.Context(),
+			apiserver.User{Name: "ann", Groups: []string{"system:masters"}}, time.Hour)))
 		again.Get(accessMaps)
 		again.Do("DELETE", accessMaps+"/large", "")
 		again.Await(role, "kind", "ClusterRole")
@@ -120,7 +126,8 @@ func TestServerStartsWithoutAnAddressForItsService(t *testing.T) {
 	cfg.Cluster.Node.PodNetwork.Services = []netip.Prefix{netip.MustParsePrefix("127.96.0.0/29")}
 	cfg.Server = func(cfg *apiserver.Config) {
 		for i := range 8 { // the last ones find no address
-			_, _, _ = cfg.Node.Apply(context.Background(), fmt.Appendf(nil, `{"apiVersion":"v1","kind":"Service","metadata":{"name":"s%d"},"spec":{"ports":[{"port":80}]}}`, i))
+			_, _, _ = cfg.Node.Apply(context.Background(), fmt.Appendf(nil,
+				`{"apiVersion":"v1","kind":"Service","metadata":{"name":"s%d"},"spec":{"ports":[{"port":80}]}}`, i))
 		}
 	}
 	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {

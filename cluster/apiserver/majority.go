@@ -11,7 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// followMajority ends w.inTouch when the replica has known no leader for about Failover, and renews it afterwards. It asks no other node.
+// followMajority ends w.inTouch when the replica has known no leader for about Failover, and renews it afterwards. It
+// asks no other node.
 func (w *wiring) followMajority(ctx context.Context) error {
 	const looks = 4
 	for missed := 0; retry.Sleep(ctx, w.node.Config().Failover/looks); {

@@ -30,35 +30,36 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Writes come from Go and from the API on three servers. Each of client-go's informers has its watches cut after a few events, and
-// resumes on another server.
+// Writes come from Go and from the API on three servers. Each of client-go's informers has its watches cut after a few
+// events, and resumes on another server.
 func TestInformersEndEqualToAList(t *testing.T) {
 	for seed := range scale.Seeds(t, 20) {
-		servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}}, func(t *testing.T, c *servertest.Cluster) {
-			random := rand.New(rand.NewPCG(seed, 0))
-			ctx, cancel := context.WithCancel(t.Context())
-			var running sync.WaitGroup
-			defer running.Wait()
-			defer cancel()
-			var all []*hoppingInformer
-			for _, name := range strings.Fields("pods.v1. configmaps.v1. secrets.v1. services.v1. endpoints.v1. events.v1. nodes.v1. deployments.v1.apps replicasets.v1.apps") {
-				for _, selector := range []string{"", "colour=c0"} {
-					kind, _ := schema.ParseResourceArg(name)
-					i := newHoppingInformer(t, c, *kind, selector, random.Uint64())
-					all = append(all, i)
-					running.Go(func() { i.RunWithContext(ctx) })
+		servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
+			func(t *testing.T, c *servertest.Cluster) {
+				random := rand.New(rand.NewPCG(seed, 0))
+				ctx, cancel := context.WithCancel(t.Context())
+				var running sync.WaitGroup
+				defer running.Wait()
+				defer cancel()
+				var all []*hoppingInformer
+				for _, name := range strings.Fields("pods.v1. configmaps.v1. secrets.v1. services.v1. endpoints.v1. events.v1. nodes.v1. deployments.v1.apps replicasets.v1.apps") {
+					for _, selector := range []string{"", "colour=c0"} {
+						kind, _ := schema.ParseResourceArg(name)
+						i := newHoppingInformer(t, c, *kind, selector, random.Uint64())
+						all = append(all, i)
+						running.Go(func() { i.RunWithContext(ctx) })
+					}
 				}
-			}
-			c.SetLatency("n3", 20*time.Millisecond)
-			for range 80 {
-				writeAtRandom(t, c, random)
-				time.Sleep(time.Duration(random.IntN(4)) * 60 * time.Millisecond)
-			}
-			time.Sleep(time.Minute)
-			for _, i := range all {
-				i.compareWithLists(ctx)
-			}
-		})
+				c.SetLatency("n3", 20*time.Millisecond)
+				for range 80 {
+					writeAtRandom(t, c, random)
+					time.Sleep(time.Duration(random.IntN(4)) * 60 * time.Millisecond)
+				}
+				time.Sleep(time.Minute)
+				for _, i := range all {
+					i.compareWithLists(ctx)
+				}
+			})
 	}
 }
 
@@ -67,20 +68,29 @@ func writeAtRandom(t *testing.T, all *servertest.Cluster, random *rand.Rand) {
 	ctx, c, node := t.Context(), all.Clients[random.IntN(3)], all.Nodes()[random.IntN(3)]
 	name, colour, n := fmt.Sprint("o", random.IntN(3)), fmt.Sprint("c", random.IntN(2)), random.IntN(4)
 	key, coloured := "default/"+name, clusterparts.Labels{"colour": colour}
-	collection := []string{coreNS + "configmaps", coreNS + "secrets", coreNS + "services", appsNS + "deployments"}[random.IntN(4)]
+	collection := []string{
+		coreNS + "configmaps", coreNS + "secrets", coreNS + "services", appsNS + "deployments",
+	}[random.IntN(4)]
 	var a servertest.Answer
 	switch random.IntN(13) {
 	case 0:
 		node.Sets.Put(ctx, key, workload.Set{Replicas: n, Pod: workload.Pod{Labels: coloured, Image: "a"}})
 	case 1:
 		node.Store.Update(ctx, func(tx *raftstore.Tx) error {
-			return errors.Join(node.ConfigMaps.PutTx(tx, key, state.ConfigMap{Labels: coloured}), node.ConfigMaps.PutTx(tx, key+"x", state.ConfigMap{Labels: coloured}),
+			return errors.Join(node.ConfigMaps.PutTx(tx, key, state.ConfigMap{Labels: coloured}),
+				node.ConfigMaps.PutTx(tx, key+"x", state.ConfigMap{Labels: coloured}),
 				node.Secrets.PutTx(tx, key, state.Secret{Labels: coloured}))
 		})
 	case 2:
-		node.Services.Put(ctx, key, clusterparts.Service{Labels: coloured, Selector: coloured, Ports: []clusterparts.ServicePort{{Port: 80}}})
+		node.Services.Put(ctx, key, clusterparts.Service{
+			Labels:   coloured,
+			Selector: coloured,
+			Ports:    []clusterparts.ServicePort{{Port: 80}},
+		})
 	case 3:
-		[]func(context.Context, string, ...raftstore.WriteOption) (raftstore.Revision, error){node.Sets.Delete, node.ConfigMaps.Delete, node.Secrets.Delete, node.Services.Delete}[n](ctx, key)
+		[]func(context.Context, string, ...raftstore.WriteOption) (raftstore.Revision, error){
+			node.Sets.Delete, node.ConfigMaps.Delete, node.Secrets.Delete, node.Services.Delete,
+		}[n](ctx, key)
 	case 4:
 		node.Pods.Evict(ctx, "default/"+c.Get(coreNS+"pods").At(fmt.Sprintf("items.%d.metadata.name", n)), "it moves")
 	case 5:
@@ -90,13 +100,16 @@ func writeAtRandom(t *testing.T, all *servertest.Cluster, random *rand.Rand) {
 	case 7:
 		a = c.Try("POST", collection, "{metadata: {name: "+name+"}, spec: {ports: [{port: 80}]}}")
 	case 8, 9:
-		a = c.Try("MERGE", collection+"/"+name, fmt.Sprintf("metadata: {labels: {colour: %s}, finalizers: [%s]}", colour, strings.Repeat("a.example/hold", n/3)))
+		a = c.Try("MERGE", collection+"/"+name, fmt.Sprintf("metadata: {labels: {colour: %s}, finalizers: [%s]}",
+			colour, strings.Repeat("a.example/hold", n/3)))
 	case 10:
-		a = c.Try("MERGE", appsNS+"deployments/"+name, fmt.Sprintf("spec: {replicas: %d, template: {metadata: {labels: {colour: %s}}}}", n, colour))
+		a = c.Try("MERGE", appsNS+"deployments/"+name,
+			fmt.Sprintf("spec: {replicas: %d, template: {metadata: {labels: {colour: %s}}}}", n, colour))
 	case 11:
 		a = c.Try("DELETE", collection+"/"+name, "")
 	case 12:
-		a = c.Try([]string{"DELETE", "MERGE"}[n%2], coreNS+"pods/"+c.Get(coreNS+"pods").At("items.0.metadata.name"), "metadata: {labels: {colour: "+colour+"}}")
+		a = c.Try([]string{"DELETE", "MERGE"}[n%2], coreNS+"pods/"+c.Get(coreNS+"pods").At("items.0.metadata.name"),
+			"metadata: {labels: {colour: "+colour+"}}")
 	}
 	if a.Code >= 500 {
 		t.Error(a.Body)
@@ -112,10 +125,18 @@ type hoppingInformer struct {
 	lists    atomic.Int32
 }
 
-func newHoppingInformer(t *testing.T, c *servertest.Cluster, kind schema.GroupVersionResource, selector string, seed uint64) *hoppingInformer {
-	i, random := &hoppingInformer{t: t, name: kind.Resource + " " + selector, selector: selector}, rand.New(rand.NewPCG(seed, 0))
+func newHoppingInformer(
+	t *testing.T, c *servertest.Cluster, kind schema.GroupVersionResource, selector string, seed uint64,
+) *hoppingInformer {
+	i := &hoppingInformer{t: t, name: kind.Resource + " " + selector, selector: selector}
+	random := rand.New(rand.NewPCG(seed, 0))
 	for _, client := range c.Clients {
-		server, err := dynamic.NewForConfig(&rest.Config{Host: client.URL, Transport: client, QPS: -1, WarningHandler: rest.NoWarnings{}})
+		server, err := dynamic.NewForConfig(&rest.Config{
+			Host:           client.URL,
+			Transport:      client,
+			QPS:            -1,
+			WarningHandler: rest.NoWarnings{},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -43,7 +43,9 @@ func runScriptedPods(t *testing.T, nodes int, test func(*testing.T, *servertest.
 		return nil
 	}
 	cfg := servertest.Config{Cluster: cluster.LocalConfig{Nodes: nodes}}
-	cfg.Cluster.Node.Run = func(ctx context.Context, r cluster.Running) error { return runner.RunContainers(ctx, r, one) }
+	cfg.Cluster.Node.Run = func(ctx context.Context, r cluster.Running) error {
+		return runner.RunContainers(ctx, r, one)
+	}
 	servertest.Run(t, cfg, test)
 }
 
@@ -68,52 +70,66 @@ func TestPodStatusTellsOfEachContainer(t *testing.T) {
 		made := c.Do("POST", podsAt, `{metadata: {name: a}, spec: {restartPolicy: Never, containers: [{name: c, image: succeeds,
   env: [{name: UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}], resources: {limits: {cpu: 1m, memory: 1Mi}}}]}}`)
 		wantPodFields(t, made, "status.phase", "Pending", "status.qosClass", "Guaranteed", "metadata.generation", "1")
-		wantPodFields(t, c.Await(podsAt+"/a", "status.phase", "Succeeded"), main+"state.terminated.message", made.At("metadata.uid"),
-			main+"state.terminated.reason", "Completed", "status.hostIP", c.Get(nodesAt).At("items.0.status.addresses.0.address"))
+		wantPodFields(t, c.Await(podsAt+"/a", "status.phase", "Succeeded"), main+"state.terminated.message",
+			made.At("metadata.uid"),
+			main+"state.terminated.reason", "Completed",
+			"status.hostIP", c.Get(nodesAt).At("items.0.status.addresses.0.address"))
 
 		c.Do("POST", podsAt, `{metadata: {name: b}, spec: {restartPolicy: Never, containers: [{name: c, image: waits}],
   initContainers: [{name: i, image: succeeds}, {name: j, image: fails, terminationMessagePolicy: FallbackToLogsOnError}]}}`)
 		wantPodFields(t, c.Await(podsAt+"/b", "status.phase", "Failed"), main+"state.waiting.reason", "PodInitializing",
-			"status.initContainerStatuses.0.ready", "true", "status.initContainerStatuses.1.state.terminated.message", "last words",
+			"status.initContainerStatuses.0.ready", "true", "status.initContainerStatuses.1.state.terminated.message",
+			"last words",
 			"status.conditions.1.message", "containers with incomplete status: [j]")
 
 		c.Do("POST", podsAt, `{metadata: {name: c}, spec: {containers: [{name: c, image: fails}]}}`)
-		wantPodFields(t, c.Await(podsAt+"/c", main+"state.waiting.reason", "CrashLoopBackOff"), "status.phase", "Running",
+		wantPodFields(t, c.Await(podsAt+"/c", main+"state.waiting.reason", "CrashLoopBackOff"), "status.phase",
+			"Running",
 			main+"lastState.terminated.exitCode", "1", main+"lastState.terminated.message", "<nil>")
 		wantPodFields(t, c.Get(podsAt+"?fieldSelector=status.phase=Failed"), "items.#", "1")
 
 		c.Do("DELETE", podsAt+"/a", "")
-		if again := c.Do("POST", podsAt, `{metadata: {name: a}, spec: {containers: [{name: c, image: missing}]}}`); again.GetUID() == made.GetUID() {
+		again := c.Do("POST", podsAt, `{metadata: {name: a}, spec: {containers: [{name: c, image: missing}]}}`)
+		if again.GetUID() == made.GetUID() {
 			t.Error("a new pod has the UID of the last")
 		}
-		wantPodFields(t, c.Await(podsAt+"/a", main+"state.waiting.reason", "CreateContainerConfigError"), "status.phase", "Pending")
+		wantPodFields(t, c.Await(podsAt+"/a", main+"state.waiting.reason", "CreateContainerConfigError"),
+			"status.phase", "Pending")
 	})
 }
 
 func TestPodChangesWhereItIs(t *testing.T) {
 	runScriptedPods(t, 1, func(t *testing.T, c *servertest.Cluster) {
 		for name, others := range map[string]string{"one": "", "two": ", {name: d, image: waits}"} {
-			at, before := podsAt+"/"+name, postReadyPod(c, "name: "+name, "restartPolicy: Never, containers: [{name: c, image: waits}"+others+"]")
+			at := podsAt + "/" + name
+			before := postReadyPod(c, "name: "+name,
+				"restartPolicy: Never, containers: [{name: c, image: waits}"+others+"]")
 			c.Refused(422, "may not change", "STRATEGIC", at, `spec: {containers: [{name: c, command: [x]}]}`)
 			c.Refused(422, "may not change", "MERGE", at, `spec: {nodeName: other}`)
-			c.Do("STRATEGIC", at, `{metadata: {labels: {a: b}}, spec: {containers: [{name: c, image: other}], tolerations: [{key: k, operator: Exists}]}}`)
+			c.Do("STRATEGIC", at,
+				`{metadata: {labels: {a: b}}, spec: {containers: [{name: c, image: other}], tolerations: [{key: k, operator: Exists}]}}`)
 			c.Refused(422, "can only be added", "MERGE", at, `spec: {tolerations: []}`)
 			c.Await(at, "status.containerStatuses.0.restartCount", "1")
 			c.Await(at, "status.conditions.2.status", "True")
 
-			c.Do("STRATEGIC", at+"/ephemeralcontainers", `spec: {ephemeralContainers: [{name: e, image: waits}, {name: f, image: fails}]}`)
+			c.Do("STRATEGIC", at+"/ephemeralcontainers",
+				`spec: {ephemeralContainers: [{name: e, image: waits}, {name: f, image: fails}]}`)
 			c.Await(at, "status.ephemeralContainerStatuses.0.started", "true")
-			wantPodFields(t, c.Await(at, "status.ephemeralContainerStatuses.1.state.terminated.exitCode", "1"), "status.conditions.2.status", "True")
+			wantPodFields(t, c.Await(at, "status.ephemeralContainerStatuses.1.state.terminated.exitCode", "1"),
+				"status.conditions.2.status", "True")
 			if row, _ := c.Nodes()[0].Pods.Get(t.Context(), "default/"+name); row.Value.Status.Restarts != 1 {
 				t.Errorf("%s has %d restarts", name, row.Value.Status.Restarts)
 			}
 
-			written := c.Do("STRATEGIC", at+"/status", `status: {reason: Mine, conditions: [{type: example.com/mine, status: "True"}]}`)
+			written := c.Do("STRATEGIC", at+"/status",
+				`status: {reason: Mine, conditions: [{type: example.com/mine, status: "True"}]}`)
 			wantPodFields(t, written, "status.reason", "Mine")
 			c.Do("MERGE", at, `spec: {activeDeadlineSeconds: 20}`)
 			c.Refused(422, "lowered", "MERGE", at, `spec: {activeDeadlineSeconds: 21}`)
-			wantPodFields(t, c.Await(at, "status.phase", "Failed"), "status.reason", "DeadlineExceeded", "metadata.uid", before.At("metadata.uid"),
-				"metadata.generation", "4", "status.conditions.5.type", "example.com/mine", "status.podIP", before.At("status.podIP"))
+			wantPodFields(t, c.Await(at, "status.phase", "Failed"), "status.reason", "DeadlineExceeded",
+				"metadata.uid", before.At("metadata.uid"),
+				"metadata.generation", "4", "status.conditions.5.type", "example.com/mine",
+				"status.podIP", before.At("status.podIP"))
 		}
 	})
 }
@@ -122,7 +138,8 @@ func TestPodDeletion(t *testing.T) {
 	runScriptedPods(t, 1, func(t *testing.T, c *servertest.Cluster) {
 		const at, spec = podsAt + "/p", "containers: [{name: c, image: stubborn}]"
 		postReadyPod(c, "name: p", spec)
-		wantPodFields(t, c.Do("DELETE", at+"?gracePeriodSeconds=600", ""), "metadata.deletionGracePeriodSeconds", "600", "metadata.generation", "2")
+		wantPodFields(t, c.Do("DELETE", at+"?gracePeriodSeconds=600", ""), "metadata.deletionGracePeriodSeconds", "600",
+			"metadata.generation", "2")
 		time.Sleep(35 * time.Second)
 		c.Do("DELETE", at+"?gracePeriodSeconds=1", "")
 		time.Sleep(2 * time.Second)
@@ -152,19 +169,22 @@ func TestPodEvictionsOnAllServersKeepTheBudget(t *testing.T) {
 	runScriptedPods(t, 3, func(t *testing.T, c *servertest.Cluster) {
 		node := c.Nodes()[0]
 		selector, _ := clusterparts.NewSelector(clusterparts.Labels{"a": "b"})
-		if _, err := node.Budgets.Put(t.Context(), "default/b", workload.Budget{Selector: selector, MinAvailable: 2}); err != nil {
+		_, err := node.Budgets.Put(t.Context(), "default/b", workload.Budget{Selector: selector, MinAvailable: 2})
+		if err != nil {
 			t.Fatal(err)
 		}
 		for i := range 3 {
 			postReadyPod(c, fmt.Sprint("labels: {a: b}, name: p", i), "containers: [{name: c, image: waits}]")
 		}
 		c.Do("POST", podsAt+"/p0/eviction?dryRun=All", "metadata: {name: p0}")
-		c.Refused(409, "UID", "POST", podsAt+"/p0/eviction", "{metadata: {name: p0}, deleteOptions: {preconditions: {uid: other}}}")
+		c.Refused(409, "UID", "POST", podsAt+"/p0/eviction",
+			"{metadata: {name: p0}, deleteOptions: {preconditions: {uid: other}}}")
 		var wg sync.WaitGroup
 		codes := make([]int, 3)
 		for i, client := range c.Clients {
 			wg.Go(func() {
-				codes[i] = client.Try("POST", fmt.Sprint(podsAt, "/p", i, "/eviction"), fmt.Sprintf("metadata: {name: p%d}", i)).Code
+				codes[i] = client.Try("POST", fmt.Sprint(podsAt, "/p", i, "/eviction"),
+					fmt.Sprintf("metadata: {name: p%d}", i)).Code
 			})
 		}
 		wg.Wait()
@@ -175,20 +195,26 @@ func TestPodEvictionsOnAllServersKeepTheBudget(t *testing.T) {
 		c.Await(podsAt, "items.#", "2")
 
 		// A pod of a set moves, and is another object then.
-		if _, err := node.Sets.Put(t.Context(), "default/web", workload.Set{Replicas: 1, Pod: workload.Pod{Image: "waits"}}); err != nil {
+		if _, err := node.Sets.Put(t.Context(), "default/web", workload.Set{
+			Replicas: 1,
+			Pod:      workload.Pod{Image: "waits"},
+		}); err != nil {
 			t.Fatal(err)
 		}
 		const ofSet = podsAt + "?labelSelector=pod-template-hash"
 		list := c.Await(ofSet, "items.0.status.phase", "Running")
-		wantPodFields(t, list, "items.0.metadata.ownerReferences.0.name", "web-"+list.At("items.0.metadata.labels.pod-template-hash"))
+		wantPodFields(t, list, "items.0.metadata.ownerReferences.0.name",
+			"web-"+list.At("items.0.metadata.labels.pod-template-hash"))
 		if _, err := node.Pods.Evict(t.Context(), "default/"+list.At("items.0.metadata.name"), "test"); err != nil {
 			t.Fatal(err)
 		}
 		var seen []string
 		for _, ev := range c.Watch(ofSet + "&resourceVersion=" + list.GetResourceVersion()) {
-			seen = append(seen, fmt.Sprint(ev.At("type"), " ", ev.At("object.metadata.uid") == list.At("items.0.metadata.uid")))
+			seen = append(seen, fmt.Sprint(ev.At("type"), " ",
+				ev.At("object.metadata.uid") == list.At("items.0.metadata.uid")))
 		}
-		if got := strings.Join(slices.Compact(seen), ", "); got != "MODIFIED true, DELETED true, ADDED false, MODIFIED false" {
+		if got := strings.Join(slices.Compact(seen),
+			", "); got != "MODIFIED true, DELETED true, ADDED false, MODIFIED false" {
 			t.Error(got)
 		}
 	})
@@ -199,21 +225,25 @@ func TestPodPlacementAndNodes(t *testing.T) {
 		name := c.Nodes()[0].Name()
 		node, waits := nodesAt+"/"+name, "containers: [{name: c, image: waits}]"
 		c.Refused(403, "may still run", "DELETE", node, "")
-		wantPodFields(t, c.Do("MERGE", node, `{metadata: {labels: {a: b}}, spec: {unschedulable: true}}`), "spec.taints.0.key", "node.kubernetes.io/unschedulable")
+		wantPodFields(t, c.Do("MERGE", node, `{metadata: {labels: {a: b}}, spec: {unschedulable: true}}`),
+			"spec.taints.0.key", "node.kubernetes.io/unschedulable")
 		postReadyPod(c, "name: pinned", waits+", nodeName: "+name)
 		c.Do("POST", podsAt, "{metadata: {name: bound}, spec: {"+waits+"}}")
 		c.Await(podsAt+"/bound", "status.conditions.0.reason", "Unschedulable")
 		c.Refused(409, "not up", "POST", podsAt+"/bound/binding", "{metadata: {name: bound}, target: {name: nowhere}}")
 		c.Do("POST", podsAt+"/bound/binding", "{metadata: {name: bound}, target: {name: "+name+"}}")
 		c.Await(podsAt+"/bound", "status.phase", "Running")
-		wantPodFields(t, c.Do("MERGE", node, `spec: {unschedulable: false}`), "spec.taints", "<nil>", "metadata.labels.a", "b")
+		wantPodFields(t, c.Do("MERGE", node, `spec: {unschedulable: false}`), "spec.taints", "<nil>",
+			"metadata.labels.a", "b")
 
 		const needy = "containers: [{name: c, image: waits, resources: {limits: {example.com/x: 1}}}]"
 		c.Do("MERGE", node+"/status", `status: {capacity: {example.com/x: "1"}}`)
 		postReadyPod(c, "name: low, finalizers: [example.com/f]", needy)
-		c.Refused(403, "PriorityClass", "POST", podsAt, "{metadata: {name: high}, spec: {priorityClassName: high, "+needy+"}}")
+		c.Refused(403, "PriorityClass", "POST", podsAt,
+			"{metadata: {name: high}, spec: {priorityClassName: high, "+needy+"}}")
 		c.Refused(403, "priority", "POST", podsAt, "{metadata: {name: high}, spec: {priority: 7, "+needy+"}}")
-		c.Refused(403, "RuntimeClass", "POST", podsAt, "{metadata: {name: high}, spec: {runtimeClassName: none, "+needy+"}}")
+		c.Refused(403, "RuntimeClass", "POST", podsAt,
+			"{metadata: {name: high}, spec: {runtimeClassName: none, "+needy+"}}")
 		c.Do("POST", "/apis/scheduling.k8s.io/v1/priorityclasses", "{metadata: {name: high}, value: 7}")
 		wantPodFields(t, postReadyPod(c, "name: high", "priorityClassName: high, "+needy), "spec.priority", "7")
 		wantPodFields(t, c.Get(podsAt+"/low"), "status.conditions.5.type", "DisruptionTarget")
@@ -244,7 +274,8 @@ func TestStdinOnceReplacesNoPodOfAnEarlierRelease(t *testing.T) {
 			rowsMust(n.Pods.Put(ctx, "default/single", set.Pod))
 			time.Sleep(5 * time.Second)
 		}
-		if rowsMust(n.Sets.Get(ctx, "default/a")).Value.Pod.StdinOnce || rowsMust(n.Pods.Get(ctx, "default/single")).Value.StdinOnce {
+		if rowsMust(n.Sets.Get(ctx, "default/a")).Value.Pod.StdinOnce ||
+			rowsMust(n.Pods.Get(ctx, "default/single")).Value.StdinOnce {
 			t.Error("a row has changed")
 		}
 	})
@@ -254,15 +285,24 @@ func TestCreationAnswersWithWhatIsStored(t *testing.T) {
 	unplaced := cluster.LocalConfig{Node: cluster.Config{Tune: func(p *cluster.Parts) { p.Scheduler = nil }}}
 	servertest.Run(t, servertest.Config{Cluster: unplaced}, func(t *testing.T, c *servertest.Cluster) {
 		for i, variant := range [][2]string{
-			{"", ""}, {"labels: {a: b}", ""}, {"annotations: {a: b}", ""}, {"", "hostname: p3-a"}, {"", "nodeName: far"},
+			{"", ""},
+			{"labels: {a: b}", ""},
+			{"annotations: {a: b}", ""},
+			{"", "hostname: p3-a"},
+			{"", "nodeName: far"},
 			{"finalizers: [a.example/b], annotations: {kubectl.kubernetes.io/last-applied-configuration: '{}'}", ""},
 		} {
 			for _, twin := range []string{"-a", "-b"} {
 				name := fmt.Sprint("p", i, twin)
-				made := c.Do("POST", podsAt, fmt.Sprintf("{metadata: {name: %s, %s}, spec: {containers: [{name: a, image: b}], %s}}", name, variant[0], variant[1]))
-				wantPodFields(t, c.Get(podsAt+"/"+name), "metadata", made.At("metadata"), "spec", made.At("spec"), "status", made.At("status"))
+				made := c.Do("POST", podsAt,
+					fmt.Sprintf("{metadata: {name: %s, %s}, spec: {containers: [{name: a, image: b}], %s}}",
+						name, variant[0], variant[1]))
+				wantPodFields(t, c.Get(podsAt+"/"+name), "metadata", made.At("metadata"), "spec", made.At("spec"),
+					"status", made.At("status"))
 				row, err := c.Nodes()[0].Pods.Get(t.Context(), "default/"+name)
-				if p := row.Value; err != nil || (p.Labels["a"] == "b") != (i == 1) || (p.Annotations["a"] == "b") != (i == 2) || (p.Hostname == "p3-a") != (name == "p3-b") {
+				p := row.Value
+				if err != nil || (p.Labels["a"] == "b") != (i == 1) || (p.Annotations["a"] == "b") != (i == 2) ||
+					(p.Hostname == "p3-a") != (name == "p3-b") {
 					t.Errorf("%s is %+v: %v", name, p, err)
 				}
 			}

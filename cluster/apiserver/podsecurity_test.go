@@ -21,7 +21,8 @@ func securityLabel(mode, level string) string {
 // objectsWithPod returns an object of each kind that runs pods, by the path of its collection.
 func objectsWithPod(spec string) map[string]string {
 	const apps, batch = "/apis/apps/v1/namespaces/default/", "/apis/batch/v1/namespaces/default/"
-	template, once := "template: {metadata: {labels: {a: b}}, spec: {"+spec+"}}", "template: {spec: {restartPolicy: Never, "+spec+"}}"
+	template := "template: {metadata: {labels: {a: b}}, spec: {" + spec + "}}"
+	once := "template: {spec: {restartPolicy: Never, " + spec + "}}"
 	set := "selector: {matchLabels: {a: b}}, " + template
 	objects := map[string]string{
 		podsAt: spec, defaultNamespaceAt + "/replicationcontrollers": template,
@@ -35,31 +36,36 @@ func objectsWithPod(spec string) map[string]string {
 }
 
 func TestPodSecurityRefusesEachWayToAPod(t *testing.T) {
-	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}}, func(_ *testing.T, c *servertest.Cluster) {
-		const refusal = `violates PodSecurity "baseline:latest": `
-		c.Clients[1].Do("MERGE", defaultNamespaceAt, securityLabel("enforce", "baseline"))
-		for at, object := range objectsWithPod(privilegedSpec) {
-			c.Refused(403, refusal+"privileged", "POST", at, object)
-			c.Refused(403, refusal+"privileged", "POST", at+"?dryRun=All", object)
-			c.Refused(404, "", "GET", at+"/x", "")
-		}
-		for at, object := range objectsWithPod("containers: [{name: c, image: i}]") {
-			c.Do("POST", at, object)
-		}
-		c.Refused(403, refusal+"no image", "POST", podsAt, "{metadata: {name: z}, spec: {containers: [{name: c, command: [id]}]}}")
-		c.Refused(403, refusal+"no image", "STRATEGIC", podsAt+"/x", "spec: {containers: [{name: c, image: ''}]}")
-		c.Refused(403, refusal+"hostPath", "MERGE", "/apis/apps/v1/namespaces/default/deployments/x", "spec: {template: {spec: {volumes: [{name: v, hostPath: {path: /}}]}}}")
-		c.Refused(403, refusal+"privileged", "MERGE", podsAt+"/x/ephemeralcontainers", "spec: {ephemeralContainers: [{name: d, image: i, securityContext: {privileged: true}}]}")
+	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
+		func(_ *testing.T, c *servertest.Cluster) {
+			const refusal = `violates PodSecurity "baseline:latest": `
+			c.Clients[1].Do("MERGE", defaultNamespaceAt, securityLabel("enforce", "baseline"))
+			for at, object := range objectsWithPod(privilegedSpec) {
+				c.Refused(403, refusal+"privileged", "POST", at, object)
+				c.Refused(403, refusal+"privileged", "POST", at+"?dryRun=All", object)
+				c.Refused(404, "", "GET", at+"/x", "")
+			}
+			for at, object := range objectsWithPod("containers: [{name: c, image: i}]") {
+				c.Do("POST", at, object)
+			}
+			c.Refused(403, refusal+"no image", "POST", podsAt,
+				"{metadata: {name: z}, spec: {containers: [{name: c, command: [id]}]}}")
+			c.Refused(403, refusal+"no image", "STRATEGIC", podsAt+"/x", "spec: {containers: [{name: c, image: ''}]}")
+			c.Refused(403, refusal+"hostPath", "MERGE", "/apis/apps/v1/namespaces/default/deployments/x",
+				"spec: {template: {spec: {volumes: [{name: v, hostPath: {path: /}}]}}}")
+			c.Refused(403, refusal+"privileged", "MERGE", podsAt+"/x/ephemeralcontainers",
+				"spec: {ephemeralContainers: [{name: d, image: i, securityContext: {privileged: true}}]}")
 
-		c.Do("MERGE", defaultNamespaceAt, securityLabel("enforce", "restricted"))
-		pod := func(spec, security string) string {
-			return "{metadata: {name: z}, spec: {" + spec + "containers: [{name: c, image: i, securityContext: {" + security + "}}]}}"
-		}
-		const confined = "allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}, seccompProfile: {type: RuntimeDefault}"
-		c.Refused(403, "runAsNonRoot", "POST", podsAt, pod("hostUsers: false, ", confined))
-		c.Refused(403, "capabilities", "POST", podsAt, pod("os: {name: windows}, ", "runAsNonRoot: true"))
-		c.Do("POST", podsAt, pod("", confined+", runAsNonRoot: true"))
-	})
+			c.Do("MERGE", defaultNamespaceAt, securityLabel("enforce", "restricted"))
+			pod := func(spec, security string) string {
+				return "{metadata: {name: z}, spec: {" + spec + "containers: [{name: c, image: i, securityContext: {" +
+					security + "}}]}}"
+			}
+			const confined = "allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}, seccompProfile: {type: RuntimeDefault}"
+			c.Refused(403, "runAsNonRoot", "POST", podsAt, pod("hostUsers: false, ", confined))
+			c.Refused(403, "capabilities", "POST", podsAt, pod("os: {name: windows}, ", "runAsNonRoot: true"))
+			c.Do("POST", podsAt, pod("", confined+", runAsNonRoot: true"))
+		})
 }
 
 func TestPodSecurityWarnsOfWhatItLetsRun(t *testing.T) {
@@ -73,18 +79,22 @@ func TestPodSecurityWarnsOfWhatItLetsRun(t *testing.T) {
 				}
 			}
 		}
-		c.Refused(422, "pod-security.kubernetes.io/enforce", "MERGE", defaultNamespaceAt, securityLabel("enforce", "strict"))
+		c.Refused(422, "pod-security.kubernetes.io/enforce", "MERGE", defaultNamespaceAt,
+			securityLabel("enforce", "strict"))
 		warns("MERGE", defaultNamespaceAt, securityLabel("audit", "baseline"), "audit has no effect")
 		c.Do("MERGE", defaultNamespaceAt, securityLabel("warn", "baseline"))
 		for at, object := range objectsWithPod(privilegedSpec) {
 			warns("POST", at, object, "would violate PodSecurity")
 		}
-		c.Await("/apis/apps/v1/namespaces/default/statefulsets/x", "status.replicas", "1") // its pod must not stand in for it
-		warns("MERGE", defaultNamespaceAt, securityLabel("enforce", "baseline"), "Pod x goes on running", "Deployment x goes on", "CronJob x goes on",
+		// Its pod must not stand in for it.
+		c.Await("/apis/apps/v1/namespaces/default/statefulsets/x", "status.replicas", "1")
+		warns("MERGE", defaultNamespaceAt, securityLabel("enforce", "baseline"), "Pod x goes on running",
+			"Deployment x goes on", "CronJob x goes on",
 			"StatefulSet x goes on", "does not run them in containers")
 		c.Refused(403, "PodSecurity", "STRATEGIC", podsAt+"/x", "spec: {containers: [{name: c, image: other}]}")
 		warns("MERGE", "/apis/apps/v1/namespaces/default/deployments/x/scale", "spec: {replicas: 0}", "would violate")
-		c.Do("MERGE", "/apis/apps/v1/namespaces/default/deployments/x", "spec: {paused: true, template: {spec: {containers: [{name: c, image: i}]}}}")
+		c.Do("MERGE", "/apis/apps/v1/namespaces/default/deployments/x",
+			"spec: {paused: true, template: {spec: {containers: [{name: c, image: i}]}}}")
 		warns("MERGE", defaultNamespaceAt, securityLabel("enforce-version", "v1.30"), "Deployment x is paused")
 		for at := range objectsWithPod("") {
 			c.Do("MERGE", at+"/x", "metadata: {labels: {old: 'yes'}}")

@@ -39,7 +39,8 @@ func rowsMust[T any](value T, err error) T {
 }
 
 func TestAppliedRowsShowAndCanBeChanged(t *testing.T) {
-	const rbac, roleRef = "rbac.authorization.k8s.io/v1", "roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: x}"
+	const rbac, roleRef = "rbac.authorization.k8s.io/v1",
+		"roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: x}"
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		n := c.Nodes()[0]
 		for _, k := range []struct{ version, kind, plural, body, path, want string }{
@@ -84,11 +85,13 @@ func TestAppliedRowsShowAndCanBeChanged(t *testing.T) {
 			}
 			rowsWant(t, c.Do("PUT", all+"/x", first.Body), "metadata.resourceVersion", first.GetResourceVersion())
 			c.Do("MERGE", all+"/x", "metadata: {labels: {by: client}, annotations: {a: b}, finalizers: [a.example/b]}")
-			if o := rowsMust(kind.Get(t.Context(), "", "x")); !bytes.Contains(append(o.Written, o.Row.Value...), []byte(`"by":"client"`)) {
+			o := rowsMust(kind.Get(t.Context(), "", "x"))
+			if !bytes.Contains(append(o.Written, o.Row.Value...), []byte(`"by":"client"`)) {
 				t.Errorf("Go reads %s", o.Written)
 			}
 			c.Do("DELETE", all+"/x", "")
-			rowsWant(t, c.Get(all+"?labelSelector=by"), "items.0.metadata.finalizers.#", "1", "items.0.metadata.uid", string(first.GetUID()), "items.0.metadata.annotations.a", "b")
+			rowsWant(t, c.Get(all+"?labelSelector=by"), "items.0.metadata.finalizers.#", "1",
+				"items.0.metadata.uid", string(first.GetUID()), "items.0.metadata.annotations.a", "b")
 			c.Do("MERGE", all+"/x", "metadata: {finalizers: null}")
 			c.Await(all+"/x", "code", "404")
 		}
@@ -101,18 +104,27 @@ func TestWritesKeepWhatOnlyTheOtherSideCanSay(t *testing.T) {
 		rowsMust(n.Store.Put(ctx, "/app/x", nil))
 		rowsMust(n.Claims.Put(ctx, "default/x", workload.Claim{Shared: true, Owner: "/app/x"}))
 		c.Do("MERGE", claim, "metadata: {labels: {a: b}, finalizers: [a.example/b]}")
-		if got := rowsMust(n.Claims.Get(ctx, "default/x")).Value; !got.Shared || got.Owner != "/app/x" || got.Size != 0 {
+		got := rowsMust(n.Claims.Get(ctx, "default/x")).Value
+		if !got.Shared || got.Owner != "/app/x" || got.Size != 0 {
 			t.Errorf("%+v", got)
 		}
 		rowsMust(n.Claims.Put(ctx, "default/x", workload.Claim{Shared: true, Size: 1 << 20}))
-		rowsWant(t, c.Get(claim), "metadata.labels.a", "b", "metadata.finalizers.#", "1", "spec.resources.requests.storage", "1Mi")
+		rowsWant(t, c.Get(claim), "metadata.labels.a", "b", "metadata.finalizers.#", "1",
+			"spec.resources.requests.storage", "1Mi")
 		rowsMust(n.Claims.Delete(ctx, "default/x"))
 		rowsMust(n.Claims.Put(ctx, "default/x", workload.Claim{}))
 		rowsWant(t, c.Get(claim), "metadata.labels", "<nil>", "metadata.finalizers.#", "0")
 
-		rowsMust(n.PersistentVolumes.Put(ctx, "x", workload.PersistentVolume{Size: 5, Class: "c", Driver: workload.DirectoryDriver, Handle: "x", Node: "far"}))
+		rowsMust(n.PersistentVolumes.Put(ctx, "x", workload.PersistentVolume{
+			Size:   5,
+			Class:  "c",
+			Driver: workload.DirectoryDriver,
+			Handle: "x",
+			Node:   "far",
+		}))
 		c.Do("MERGE", "/api/v1/persistentvolumes/x", "spec: {persistentVolumeReclaimPolicy: Delete}")
-		if got := rowsMust(n.PersistentVolumes.Get(ctx, "x")).Value; got.Node != "far" || got.Nodes != nil || !got.DeleteWithClaim {
+		if got := rowsMust(n.PersistentVolumes.Get(ctx, "x")).Value; got.Node != "far" || got.Nodes != nil ||
+			!got.DeleteWithClaim {
 			t.Errorf("%+v", got)
 		}
 
@@ -148,13 +160,16 @@ func TestSecretsOfTheAPIAreNeverStoredInClear(t *testing.T) {
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		const value = "open-sesame!"
 		n, encoded := c.Nodes()[0], base64.StdEncoding.EncodeToString([]byte(value))
-		c.Do("POST", rowsCore+"secrets", fmt.Sprintf("{metadata: {name: x, annotations: {%s: %[2]s}}, stringData: {a: %[2]s}, immutable: true}", corev1.LastAppliedConfigAnnotation, value))
+		c.Do("POST", rowsCore+"secrets",
+			fmt.Sprintf("{metadata: {name: x, annotations: {%s: %[2]s}}, stringData: {a: %[2]s}, immutable: true}",
+				corev1.LastAppliedConfigAnnotation, value))
 		c.Do("MERGE", rowsCore+"secrets/x", "metadata: {labels: {a: b}}")
 		c.Refused(422, "immutable", "MERGE", rowsCore+"secrets/x", "data: {a: Yg==}")
 		if err := n.Secrets.RotateKey(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if got := c.Get(rowsCore + "secrets/x"); got.At("data.a") != encoded || got.GetAnnotations()[corev1.LastAppliedConfigAnnotation] != value {
+		got := c.Get(rowsCore + "secrets/x")
+		if got.At("data.a") != encoded || got.GetAnnotations()[corev1.LastAppliedConfigAnnotation] != value {
 			t.Error(got.Body)
 		}
 		for batch, err := range n.Store.History(t.Context(), raftstore.Range{}, 1) {
@@ -183,24 +198,30 @@ func TestServicesChangeTheirTypeAndTakeAStatus(t *testing.T) {
 		row := func() clusterparts.Service {
 			return rowsMust(c.Nodes()[0].Services.Get(t.Context(), "default/web")).Value
 		}
-		first := c.Do("POST", rowsCore+"services", "{metadata: {name: web}, spec: {type: LoadBalancer, externalTrafficPolicy: Local, ports: [{port: 80}]}}")
+		first := c.Do("POST", rowsCore+"services",
+			"{metadata: {name: web}, spec: {type: LoadBalancer, externalTrafficPolicy: Local, ports: [{port: 80}]}}")
 		ip := row().VIPs[0].String()
 		rowsWant(t, first, "spec.clusterIP", ip, "spec.ports.0.nodePort", fmt.Sprint(row().Ports[0].NodePort))
-		c.Refused(422, "clusterIP", "POST", rowsCore+"services", "{metadata: {name: other}, spec: {ports: [{port: 80}], clusterIP: "+ip+"}}")
+		c.Refused(422, "clusterIP", "POST", rowsCore+"services",
+			"{metadata: {name: other}, spec: {ports: [{port: 80}], clusterIP: "+ip+"}}")
 		c.Refused(422, "clusterIP", "MERGE", web, "spec: {clusterIP: "+row().VIPs[0].Next().String()+"}")
 
 		c.Do("MERGE", web+"/status", `status: {loadBalancer: {ingress: [{ip: 192.0.2.1, hostname: a.example}]},
   conditions: [{type: Mine, status: "True", reason: R, lastTransitionTime: "2020-01-01T00:00:00Z"}]}`)
-		rowsWant(t, c.Do("MERGE", web, "metadata: {labels: {a: b}}"), "status.loadBalancer.ingress.0.hostname", "a.example")
+		rowsWant(t, c.Do("MERGE", web, "metadata: {labels: {a: b}}"), "status.loadBalancer.ingress.0.hostname",
+			"a.example")
 		s := row()
 		s.LoadBalancerIPs[0] = s.LoadBalancerIPs[0].Next()
 		rowsMust(c.Nodes()[0].Services.Put(t.Context(), s.Key(), s))
 		rowsWant(t, c.Get(web), "status.loadBalancer.ingress.0.ip", "192.0.2.2", "status.conditions.0.type", "Mine")
 
 		rowsWant(t, c.Do("MERGE", web, "spec: {type: NodePort}"),
-			"spec.ports.0.nodePort", first.At("spec.ports.0.nodePort"), "spec.healthCheckNodePort", "<nil>", "status.loadBalancer.ingress", "<nil>")
-		rowsWant(t, c.Do("MERGE", web, "spec: {type: ClusterIP}"), "spec.ports.0.nodePort", "<nil>", "spec.clusterIP", ip)
-		rowsWant(t, c.Do("MERGE", web, "spec: {type: ExternalName, externalName: a.example, clusterIP: ''}"), "spec.clusterIPs", "<nil>")
+			"spec.ports.0.nodePort", first.At("spec.ports.0.nodePort"), "spec.healthCheckNodePort", "<nil>",
+			"status.loadBalancer.ingress", "<nil>")
+		rowsWant(t, c.Do("MERGE", web, "spec: {type: ClusterIP}"), "spec.ports.0.nodePort", "<nil>",
+			"spec.clusterIP", ip)
+		rowsWant(t, c.Do("MERGE", web, "spec: {type: ExternalName, externalName: a.example, clusterIP: ''}"),
+			"spec.clusterIPs", "<nil>")
 		rowsWant(t, c.Do("MERGE", web, "spec: {type: NodePort, externalName: null}"), "spec.clusterIPs.#", "1")
 	})
 }
@@ -208,12 +229,14 @@ func TestServicesChangeTheirTypeAndTakeAStatus(t *testing.T) {
 func TestVolumesAreBoundReleasedAndFreedThroughTheAPI(t *testing.T) {
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		const volumes, claims = "/api/v1/persistentvolumes", rowsCore + "persistentvolumeclaims"
-		made := c.Do("POST", volumes, "{metadata: {name: v}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 2Gi}, hostPath: {path: /x}, mountOptions: [ro]}}")
+		made := c.Do("POST", volumes,
+			"{metadata: {name: v}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 2Gi}, hostPath: {path: /x}, mountOptions: [ro]}}")
 		if got := made.Header.Values("Warning"); len(got) != 1 || !strings.Contains(got[0], "spec.mountOptions") {
 			t.Errorf("warnings: %q", got)
 		}
 		bind := func(name string) {
-			c.Do("POST", claims, "{metadata: {name: "+name+"}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}")
+			c.Do("POST", claims, "{metadata: {name: "+name+
+				"}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}")
 			c.Await(claims+"/"+name, "status.capacity.storage", "2Gi")
 			claim := c.Do("MERGE", claims+"/"+name, "metadata: {labels: {a: b}}")
 			rowsWant(t, claim, "spec.volumeName", "v", "status.phase", "Bound")
@@ -238,12 +261,17 @@ func TestRowOfAnIngressClassChangesItsVersionOnlyWithWhatIsShown(t *testing.T) {
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		const at, key = "/apis/networking.k8s.io/v1/ingressclasses", "IngressClass/a"
 		edit := func(rows *table.Table[state.RouteObject], change func(*state.RouteObject)) {
-			if _, err := rows.Update(t.Context(), key, func(o *state.RouteObject) error { change(o); return nil }); err != nil {
+			_, err := rows.Update(t.Context(), key, func(o *state.RouteObject) error { change(o); return nil })
+			if err != nil {
 				t.Fatal(err)
 			}
 		}
-		n, created := c.Node("n1"), c.Do("POST", at, "{metadata: {name: a, labels: {k: first}}, spec: {controller: a.example/b}}")
-		edit(table.New[state.RouteObject](n.Store, n.RouteObjects.Prefix()), func(o *state.RouteObject) { o.Status.Serving = true }) // as a gateway does
+		n := c.Node("n1")
+		created := c.Do("POST", at, "{metadata: {name: a, labels: {k: first}}, spec: {controller: a.example/b}}")
+		// As a gateway does.
+		edit(table.New[state.RouteObject](n.Store, n.RouteObjects.Prefix()), func(o *state.RouteObject) {
+			o.Status.Serving = true
+		})
 		updated := c.Do("PUT", at+"/a", strings.Replace(created.Body, "first", "second", 1))
 		for _, label := range []string{"third", "second"} {
 			edit(n.RouteObjects, func(o *state.RouteObject) { o.Labels["k"] = label })

@@ -25,7 +25,8 @@ type serverWiring interface {
 	stats() Stats
 }
 
-// Open starts a server, and returns once it listens. It does not wait for the cluster: [Server.WaitReady] does. It stops with its node.
+// Open starts a server, and returns once it listens. It does not wait for the cluster: [Server.WaitReady] does. It
+// stops with its node.
 //
 // Errors: joined *clusterparts.FieldErrors for the Config, and those of listening. On error nothing stays open.
 func Open(cfg Config) (*Server, error) {
@@ -49,11 +50,12 @@ func Open(cfg Config) (*Server, error) {
 // Addr returns the address that it listens on, also for port 0. It is zero without Config.Listen.
 func (s *Server) Addr() netip.AddrPort { return s.addr }
 
-// Handler returns the API, with its authentication, for a server of the application's own. It refuses requests without TLS.
+// Handler returns the API, with its authentication, for a server of the application's own. It refuses requests without
+// TLS.
 func (s *Server) Handler() http.Handler { return s.wiring }
 
-// WaitReady waits until the server has caught up with the cluster, and that has what each has from its start: the default namespaces,
-// roles and so on, as far as there is room for them. Errors: ctx's, and why the server stopped.
+// WaitReady waits until the server has caught up with the cluster, and that has what each has from its start: the
+// default namespaces, roles and so on, as far as there is room for them. Errors: ctx's, and why the server stopped.
 func (s *Server) WaitReady(ctx context.Context) error { return s.wiring.waitReady(ctx) }
 
 // Close ends all requests, and waits for them. The node goes on. It may be called any number of times.
@@ -66,7 +68,8 @@ func (s *Server) Close() error {
 // Done is closed when the server has stopped.
 func (s *Server) Done() <-chan struct{} { return s.done }
 
-// Err is nil until Done is closed. Then it matches clusterparts.ErrClosed, or is the fault of the node or of the listener.
+// Err is nil until Done is closed. Then it matches clusterparts.ErrClosed, or is the fault of the node or of the
+// listener.
 func (s *Server) Err() error {
 	select {
 	case <-s.done:

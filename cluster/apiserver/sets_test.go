@@ -35,7 +35,8 @@ func setImagePatch(image string) string {
 	return "spec: {template: {spec: {containers: [{name: main, image: '" + image + "'}]}}}"
 }
 
-// runSets has pods that are never ready with the image "bad". Those of an indexed Job end at once, the odd ones with a failure.
+// runSets has pods that are never ready with the image "bad". Those of an indexed Job end at once, the odd ones with a
+// failure.
 func runSets(t *testing.T, test func(*testing.T, *servertest.Cluster, *cluster.Node)) {
 	var cfg servertest.Config
 	cfg.Cluster.Node.Run = func(ctx context.Context, r cluster.Running) error {
@@ -84,7 +85,8 @@ func undoRollout(c *servertest.Cluster, revision string) appsv1.ReplicaSet {
 	for _, rs := range kube.As[appsv1.ReplicaSetList](c.Get(setsApps + "replicasets").Object).Items {
 		if rs.Annotations["deployment.kubernetes.io/revision"] == revision {
 			delete(rs.Spec.Template.Labels, "pod-template-hash")
-			c.Do("JSONPATCH", setsWeb, fmt.Sprintf("[{op: replace, path: /spec/template, value: %s}]", kube.Encode(rs.Spec.Template)))
+			c.Do("JSONPATCH", setsWeb, fmt.Sprintf("[{op: replace, path: /spec/template, value: %s}]",
+				kube.Encode(rs.Spec.Template)))
 			return rs
 		}
 	}
@@ -94,20 +96,27 @@ func undoRollout(c *servertest.Cluster, revision string) appsv1.ReplicaSet {
 
 func TestADeploymentRollsOutStallsAndGoesBack(t *testing.T) {
 	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
-		made := c.Do("POST", setsApps+"deployments", setManifest("apps/v1", "Deployment", "replicas: 2, progressDeadlineSeconds: 20, "+setsSelected))
+		made := c.Do("POST", setsApps+"deployments",
+			setManifest("apps/v1", "Deployment", "replicas: 2, progressDeadlineSeconds: 20, "+setsSelected))
 		expectOfSet(t, made, "metadata.generation=1 status.observedGeneration=<nil>")
 		if made.Header.Get("Warning") != "" {
 			t.Error(made.Header.Values("Warning"))
 		}
-		expectOfSet(t, settledSet(c, setsWeb), "status.availableReplicas=2 status.conditions.0.status=True status.conditions.1.reason=NewReplicaSetAvailable")
-		expectOfSet(t, c.Do("MERGE", setsWeb, "metadata: {labels: {a: b}}"), "metadata.labels.a=b metadata.generation=1 status.observedGeneration=1")
-		expectOfSet(t, c.Do("MERGE", setsWeb+"?dryRun=All", "spec: {replicas: 7}"), "spec.replicas=7 metadata.generation=2 status.observedGeneration=1 status.replicas=2")
-		expectOfSet(t, c.Do("STRATEGIC", setsWeb, setImagePatch("bad")), "metadata.generation=2 status.observedGeneration=1")
-		expectOfSet(t, c.Await(setsWeb, "status.conditions.1.reason", "ProgressDeadlineExceeded"), "status.replicas=3 status.unavailableReplicas=1 status.observedGeneration=2")
+		expectOfSet(t, settledSet(c, setsWeb),
+			"status.availableReplicas=2 status.conditions.0.status=True status.conditions.1.reason=NewReplicaSetAvailable")
+		expectOfSet(t, c.Do("MERGE", setsWeb, "metadata: {labels: {a: b}}"),
+			"metadata.labels.a=b metadata.generation=1 status.observedGeneration=1")
+		expectOfSet(t, c.Do("MERGE", setsWeb+"?dryRun=All", "spec: {replicas: 7}"),
+			"spec.replicas=7 metadata.generation=2 status.observedGeneration=1 status.replicas=2")
+		expectOfSet(t, c.Do("STRATEGIC", setsWeb, setImagePatch("bad")),
+			"metadata.generation=2 status.observedGeneration=1")
+		expectOfSet(t, c.Await(setsWeb, "status.conditions.1.reason", "ProgressDeadlineExceeded"),
+			"status.replicas=3 status.unavailableReplicas=1 status.observedGeneration=2")
 
 		first := setsApps + "replicasets/" + undoRollout(c, "1").Name
 		expectOfSet(t, settledSet(c, setsWeb), "status.replicas=2 status.updatedReplicas=2")
-		expectOfSet(t, c.Get(first), "spec.replicas=2 status.readyReplicas=2 metadata.ownerReferences.0.uid="+made.At("metadata.uid"))
+		expectOfSet(t, c.Get(first),
+			"spec.replicas=2 status.readyReplicas=2 metadata.ownerReferences.0.uid="+made.At("metadata.uid"))
 		c.Refused(403, "read-only", "DELETE", first, "")
 		c.Refused(403, "read-only", "MERGE", first+"/scale", "spec: {replicas: 1}")
 		c.Refused(422, "spec.progressDeadlineSeconds", "MERGE", setsWeb, "spec: {minReadySeconds: 30}")
@@ -124,10 +133,17 @@ func TestADeploymentRollsOutStallsAndGoesBack(t *testing.T) {
 
 func TestASetFromGoKeepsWhatAManifestCannotSay(t *testing.T) {
 	runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
-		pod := workload.Pod{Command: []string{"web"}, Args: []string{"-v"}, Data: []byte(`{"z":1,"a":2}`), Grace: 1500 * time.Millisecond, AtMostOne: true}
+		pod := workload.Pod{
+			Command:   []string{"web"},
+			Args:      []string{"-v"},
+			Data:      []byte(`{"z":1,"a":2}`),
+			Grace:     1500 * time.Millisecond,
+			AtMostOne: true,
+		}
 		expectPod := func(want workload.Pod) {
 			t.Helper()
-			if row, err := node.Sets.Get(t.Context(), "default/web"); err != nil || row.Value.Replicas != 2 || !reflect.DeepEqual(row.Value.Pod, want) {
+			row, err := node.Sets.Get(t.Context(), "default/web")
+			if err != nil || row.Value.Replicas != 2 || !reflect.DeepEqual(row.Value.Pod, want) {
 				t.Fatalf("%s, %v", kube.Encode(row.Value), err)
 			}
 			expectOfSet(t, settledSet(c, setsWeb), "status.updatedReplicas=2 status.replicas=2")
@@ -150,7 +166,8 @@ func TestASetFromGoKeepsWhatAManifestCannotSay(t *testing.T) {
 		}
 		expectPod(pod)
 
-		if _, _, err := node.Apply(t.Context(), []byte(setManifest("apps/v1", "Deployment", setsSelected))); err != nil {
+		_, _, err := node.Apply(t.Context(), []byte(setManifest("apps/v1", "Deployment", setsSelected)))
+		if err != nil {
 			t.Fatal(err)
 		}
 		c.Await("/api/v1/namespaces/default/events?fieldSelector=reason=NameConflict", "items.#", "1")
@@ -195,7 +212,10 @@ func TestScalingAnAppliedManifestReplacesNoPod(t *testing.T) {
 func TestSetsGoBackToAControllerRevision(t *testing.T) {
 	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
 		const revisions = setsApps + "controllerrevisions"
-		for kind, ready := range map[string]string{"StatefulSet": "status.currentReplicas=1 status.readyReplicas=1", "DaemonSet": "status.updatedNumberScheduled=1 status.numberReady=1"} {
+		for kind, ready := range map[string]string{
+			"StatefulSet": "status.currentReplicas=1 status.readyReplicas=1",
+			"DaemonSet":   "status.updatedNumberScheduled=1 status.numberReady=1",
+		} {
 			path := setsApps + strings.ToLower(kind) + "s"
 			c.Do("POST", path, setManifest("apps/v1", kind, setsSelected))
 			first := revisions + "/" + settledSet(c, revisions+"?labelSelector=app=web").At("items.0.metadata.name")
@@ -215,8 +235,10 @@ func TestTheClusterCorrectsASetsStatusAndKeepsOtherConditions(t *testing.T) {
 		const path = "/api/v1/namespaces/default/replicationcontrollers"
 		c.Do("POST", path, setManifest("v1", "ReplicationController", setsTemplate))
 		settledSet(c, path)
-		expectOfSet(t, c.Do("MERGE", path+"/web/status", "status: {replicas: 9, conditions: [{type: Mine, status: 'True'}]}"), "status.replicas=9")
-		expectOfSet(t, settledSet(c, path+"/web"), "status.replicas=1 status.conditions.0.type=Mine metadata.generation=1 status.observedGeneration=1")
+		expectOfSet(t, c.Do("MERGE", path+"/web/status",
+			"status: {replicas: 9, conditions: [{type: Mine, status: 'True'}]}"), "status.replicas=9")
+		expectOfSet(t, settledSet(c, path+"/web"),
+			"status.replicas=1 status.conditions.0.type=Mine metadata.generation=1 status.observedGeneration=1")
 	})
 }
 
@@ -262,26 +284,31 @@ func TestJobsEndAsTheirPoliciesSay(t *testing.T) {
 			{"completions: 9, backoffLimitPerIndex: 0, maxFailedIndexes: 1", "Failed", "MaxFailedIndexesExceeded", "status.failedIndexes=1,3"},
 			{"completions: 9, backoffLimitPerIndex: 0, successPolicy: {rules: [{succeededIndexes: 1-8, succeededCount: 2}]}", "Complete", "SuccessPolicy", "status.completedIndexes=0,2,4"},
 		} {
-			made := c.Do("POST", setsBatch+"jobs", setManifest("batch/v1", "Job", "completionMode: Indexed, "+job.spec+", "+setsJob))
+			made := c.Do("POST", setsBatch+"jobs",
+				setManifest("batch/v1", "Job", "completionMode: Indexed, "+job.spec+", "+setsJob))
 			expectOfSet(t, made, "spec.template.metadata.labels.controller-uid="+made.At("metadata.uid"))
 			if made.Header.Get("Warning") != "" {
 				t.Error(made.Header.Values("Warning"))
 			}
-			expectOfSet(t, c.Await(setsBatch+"jobs/web", "status.conditions.1.type", job.end), job.status+" status.conditions.1.reason="+job.reason)
+			expectOfSet(t, c.Await(setsBatch+"jobs/web", "status.conditions.1.type", job.end),
+				job.status+" status.conditions.1.reason="+job.reason)
 			c.Do("DELETE", setsBatch+"jobs/web", "")
 		}
-		c.Refused(422, "spec.successPolicy", "POST", setsBatch+"jobs", setManifest("batch/v1", "Job", "successPolicy: {rules: [{succeededCount: 1}]}, "+setsJob))
+		c.Refused(422, "spec.successPolicy", "POST", setsBatch+"jobs",
+			setManifest("batch/v1", "Job", "successPolicy: {rules: [{succeededCount: 1}]}, "+setsJob))
 	})
 }
 
 func TestACronJobOwnsItsJobs(t *testing.T) {
 	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
-		c.Do("POST", setsBatch+"cronjobs", setManifest("batch/v1", "CronJob", "schedule: '* * * * *', jobTemplate: {metadata: {labels: {a: b}}, spec: {"+setsJob+"}}"))
+		c.Do("POST", setsBatch+"cronjobs", setManifest("batch/v1",
+			"CronJob", "schedule: '* * * * *', jobTemplate: {metadata: {labels: {a: b}}, spec: {"+setsJob+"}}"))
 		cron := c.Await(setsBatch+"cronjobs/web", "status.active.#", "1")
 		job := setsBatch + "jobs/" + cron.At("status.active.0.name")
 		c.Do("MERGE", job, "spec: {suspend: true}")
-		expectOfSet(t, settledSet(c, job), "metadata.labels.a=b status.conditions.0.type=Suspended metadata.ownerReferences.#=1 metadata.uid="+
-			cron.At("status.active.0.uid")+" metadata.ownerReferences.0.uid="+cron.At("metadata.uid"))
+		expectOfSet(t, settledSet(c, job),
+			"metadata.labels.a=b status.conditions.0.type=Suspended metadata.ownerReferences.#=1 metadata.uid="+
+				cron.At("status.active.0.uid")+" metadata.ownerReferences.0.uid="+cron.At("metadata.uid"))
 		c.Do("DELETE", setsBatch+"cronjobs/web", "propagationPolicy: Foreground")
 		c.Await(job, "code", "404")
 	})
@@ -289,21 +316,30 @@ func TestACronJobOwnsItsJobs(t *testing.T) {
 
 func TestAutoscalersAndBudgetsReportOnASetFromGo(t *testing.T) {
 	runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
-		const autoscalers, budgets = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers", "/apis/policy/v1/namespaces/default/poddisruptionbudgets"
+		const autoscalers, budgets = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers",
+			"/apis/policy/v1/namespaces/default/poddisruptionbudgets"
 		c.Do("POST", budgets, setManifest("policy/v1", "PodDisruptionBudget", "minAvailable: 50%, selector: {}"))
-		c.Do("POST", autoscalers, setManifest("autoscaling/v2", "HorizontalPodAutoscaler", "scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: web}, maxReplicas: 5, "+
-			"metrics: [{type: External, external: {metric: {name: queue}, target: {type: AverageValue, averageValue: 10}}}]"))
+		c.Do("POST", autoscalers, setManifest("autoscaling/v2", "HorizontalPodAutoscaler",
+			"scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: web}, maxReplicas: 5, "+
+				"metrics: [{type: External, external: {metric: {name: queue}, target: {type: AverageValue, averageValue: 10}}}]"))
 		c.Await(autoscalers+"/web", "status.conditions.0.reason", "FailedGetScale")
 		putGoSet(t, node, workload.Set{Replicas: 1})
 		if err := node.Sets.Report(t.Context(), "default/web", "queue", 30); err != nil {
 			t.Fatal(err)
 		}
-		expectOfSet(t, c.Await(autoscalers+"/web", "status.currentMetrics.0.external.current.averageValue", "10"), "status.currentReplicas=3 status.conditions.1.status=True")
-		expectOfSet(t, c.Get(budgets+"/web"), "status.expectedPods=3 status.desiredHealthy=2 status.disruptionsAllowed=1 status.observedGeneration=1")
-		if _, err := node.Budgets.Update(t.Context(), "default/web", func(b *workload.Budget) error { b.MinAvailable = 3; return nil }); err != nil {
+		expectOfSet(t, c.Await(autoscalers+"/web", "status.currentMetrics.0.external.current.averageValue", "10"),
+			"status.currentReplicas=3 status.conditions.1.status=True")
+		expectOfSet(t, c.Get(budgets+"/web"),
+			"status.expectedPods=3 status.desiredHealthy=2 status.disruptionsAllowed=1 status.observedGeneration=1")
+		_, err := node.Budgets.Update(t.Context(), "default/web", func(b *workload.Budget) error {
+			b.MinAvailable = 3
+			return nil
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
-		expectOfSet(t, settledSet(c, budgets+"/web"), "spec.minAvailable=3 status.conditions.0.status=False status.observedGeneration=2")
+		expectOfSet(t, settledSet(c, budgets+"/web"),
+			"spec.minAvailable=3 status.conditions.0.status=False status.observedGeneration=2")
 		c.Do("DELETE", budgets+"/web", "")
 		c.Do("DELETE", autoscalers+"/web", "")
 		expectOfSet(t, settledSet(c, setsWeb), "spec.replicas=3 status.replicas=3")

@@ -48,7 +48,10 @@ func (p *talker) run(ctx context.Context, r cluster.Running) error {
 	go server.Serve(listener)
 	fmt.Fprint(r.Log, "one\ntwo\n")
 	r.MeasureWith(func() runner.Usage { return runner.Usage{CPU: time.Since(began) / 4, Memory: 64 << 20} })
-	r.Agent.AttachWith(func(_ context.Context, e runner.Exec) error { _, err := fmt.Fprint(e.Stdout, "attached"); return err })
+	r.Agent.AttachWith(func(_ context.Context, e runner.Exec) error {
+		_, err := fmt.Fprint(e.Stdout, "attached")
+		return err
+	})
 	r.Agent.Started(func(ctx context.Context, e runner.Exec) (err error) {
 		switch e.Command[0] {
 		case "cat":
@@ -105,7 +108,8 @@ func (p *talker) config() servertest.Config {
 }
 
 func startTalker(c *servertest.Cluster) {
-	c.Do("POST", "/api/v1/namespaces/default/services", `{metadata: {name: talk}, spec: {selector: {app: talker}, ports: [{name: web, port: 80, targetPort: http}]}}`)
+	c.Do("POST", "/api/v1/namespaces/default/services",
+		`{metadata: {name: talk}, spec: {selector: {app: talker}, ports: [{name: web, port: 80, targetPort: http}]}}`)
 	c.Do("POST", "/api/v1/namespaces/default/pods", `{metadata: {name: talker, labels: {app: talker}},
   spec: {containers: [{name: app, image: talker, ports: [{name: http, containerPort: 8080}]}]}}`)
 	c.Await(talkerPath, "status.containerStatuses.0.ready", "true")
@@ -121,7 +125,8 @@ func makePodLog(c *servertest.Cluster, pod, line string) {
 func grantInDefault(c *servertest.Cluster, user, rules string) {
 	const rbac = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/"
 	c.Do("POST", rbac+"roles", `{metadata: {name: `+user+`}, rules: [`+rules+`]}`)
-	c.Do("POST", rbac+"rolebindings", `{metadata: {name: `+user+`}, roleRef: {kind: Role, name: `+user+`}, subjects: [{kind: User, name: `+user+`}]}`)
+	c.Do("POST", rbac+"rolebindings",
+		`{metadata: {name: `+user+`}, roleRef: {kind: Role, name: `+user+`}, subjects: [{kind: User, name: `+user+`}]}`)
 }
 
 // serveOnLoopback is for clients that cannot dial in memory. It adds the client's headers.
@@ -148,7 +153,8 @@ func dialStream(c *servertest.Cluster, path string, protocols ...string) *websoc
 
 func expectMessages(t *testing.T, conn *websocket.Conn, want string) {
 	t.Helper()
-	if got, err := io.ReadAll(websocket.JoinMessages(conn, "|")); !regexp.MustCompile("(?s)^"+want+"$").Match(got) || !websocket.IsCloseError(err, websocket.CloseNormalClosure) {
+	got, err := io.ReadAll(websocket.JoinMessages(conn, "|"))
+	if !regexp.MustCompile("(?s)^"+want+"$").Match(got) || !websocket.IsCloseError(err, websocket.CloseNormalClosure) {
 		t.Errorf("got %q, %v; want %q", got, err, want)
 	}
 }
@@ -164,7 +170,10 @@ func TestStreamOfLog(t *testing.T) {
 				t.Errorf("%s: %q", query, got)
 			}
 		}
-		for _, query := range []string{"container=x", "tailLines=-1", "limitBytes=0", "sinceTime=x", "sinceSeconds=1&sinceTime=x", "previous=true", "stream=Stderr"} {
+		for _, query := range []string{
+			"container=x", "tailLines=-1", "limitBytes=0", "sinceTime=x", "sinceSeconds=1&sinceTime=x", "previous=true",
+			"stream=Stderr",
+		} {
 			name, _, _ := strings.Cut(query, "=")
 			c.Refused(400, name, "GET", talkerPath+"/log?"+query, "")
 		}
@@ -189,8 +198,10 @@ func TestStreamsOfOlderWebSockets(t *testing.T) {
 		expectMessages(t, dialStream(c, "/attach?stdout=1", "channel.k8s.io"), `\x01\|\x01attached\|`)
 		expectMessages(t, dialStream(c, "/attach?stdout=1", "base64.channel.k8s.io"), `1\|1YXR0YWNoZWQ=\|`)
 		expectMessages(t, dialStream(c, "/exec?stderr=1&command=x"), `\x02\|\x02unknown\|\x03[^{]*status 3\|`)
-		expectMessages(t, dialStream(c, "/exec?stdout=1&command=x", "v4.channel.k8s.io"), `\x01\|\x03\{.*"ExitCode","message":"3".*`)
-		expectMessages(t, dialStream(c, "/portforward?ports=9"), `\x00\x09\x00\|\x01\x09\x00\|\x01.*does not declare that port\|`)
+		expectMessages(t, dialStream(c, "/exec?stdout=1&command=x", "v4.channel.k8s.io"),
+			`\x01\|\x03\{.*"ExitCode","message":"3".*`)
+		expectMessages(t, dialStream(c, "/portforward?ports=9"),
+			`\x00\x09\x00\|\x01\x09\x00\|\x01.*does not declare that port\|`)
 		conn := dialStream(c, "/portforward?ports=8080", "v4.channel.k8s.io")
 		conn.WriteMessage(websocket.BinaryMessage, []byte("\x00GET /a HTTP/1.0\r\n\r\n"))
 		expectMessages(t, conn, `.*\x00HTTP/1.0 200.*GET /a.*`)
@@ -206,11 +217,15 @@ func TestStreamsEndWithTheirClientOrServer(t *testing.T) {
 	servertest.Run(t, pod.config(), func(t *testing.T, c *servertest.Cluster) {
 		startTalker(c)
 		open := func() (all []io.Closer) {
-			for _, path := range []string{"/exec?stdin=1&command=wait", "/log?follow=1", "/portforward?ports=8080", "/proxy/socket"} {
+			for _, path := range []string{
+				"/exec?stdin=1&command=wait", "/log?follow=1", "/portforward?ports=8080", "/proxy/socket",
+			} {
 				all = append(all, dialStream(c, path))
 			}
-			upgrading := c.With("Connection", "Upgrade").With("Upgrade", "SPDY/3.1").With("X-Stream-Protocol-Version", "portforward.k8s.io")
-			return append(all, upgrading.Send("POST", talkerPath+"/portforward", "").Body, c.Send("GET", talkerPath+"/log?follow=1", "").Body)
+			upgrading := c.With("Connection", "Upgrade").With("Upgrade", "SPDY/3.1").With("X-Stream-Protocol-Version",
+				"portforward.k8s.io")
+			return append(all, upgrading.Send("POST", talkerPath+"/portforward", "").Body,
+				c.Send("GET", talkerPath+"/log?follow=1", "").Body)
 		}
 		expect := func(streams int, commands int32) {
 			t.Helper()
@@ -247,16 +262,26 @@ func TestStreamsAreGuarded(t *testing.T) {
 	servertest.Run(t, cfg, func(_ *testing.T, c *servertest.Cluster) {
 		startTalker(c)
 		grantInDefault(c, "reader", `{apiGroups: [""], resources: ["*"], verbs: [get]}`)
-		for path, kind := range map[string]string{"/exec": "Exec", "/attach": "Attach", "/portforward": "PortForward", ":9/proxy/": "Proxy"} {
+		for path, kind := range map[string]string{
+			"/exec":        "Exec",
+			"/attach":      "Attach",
+			"/portforward": "PortForward",
+			":9/proxy/":    "Proxy",
+		} {
 			c.As("reader").Refused(403, "create", "GET", talkerPath+path, "")
 			c.As("barred", "system:masters").Refused(403, "no Pod"+kind+"Options", "GET", talkerPath+path, "")
 		}
 		c.As("reader").Get(talkerPath + ":8080/proxy/")
-		c.Do("POST", "/api/v1/namespaces/default/services", `{metadata: {name: inner}, spec: {selector: {app: talker}, ports: [{port: 9}]}}`)
+		c.Do("POST", "/api/v1/namespaces/default/services",
+			`{metadata: {name: inner}, spec: {selector: {app: talker}, ports: [{port: 9}]}}`)
 		c.As("reader").Await("/api/v1/namespaces/default/services/inner/proxy/", "code", "403")
 		for path, text := range map[string]string{
-			"/exec?stdout=1": "command", "/attach": "stdin", "/attach?stdout=1": "upgrade", "/attach?container=x": "container",
-			"/portforward?ports=65536": "port", ":a:b:c/proxy/": "NAME:PORT",
+			"/exec?stdout=1":           "command",
+			"/attach":                  "stdin",
+			"/attach?stdout=1":         "upgrade",
+			"/attach?container=x":      "container",
+			"/portforward?ports=65536": "port",
+			":a:b:c/proxy/":            "NAME:PORT",
 		} {
 			c.Refused(400, text, "POST", talkerPath+path, "")
 		}
@@ -276,16 +301,24 @@ func checkPodProxy(t *testing.T, c *servertest.Cluster) {
 	startTalker(c)
 	time.Sleep(time.Second)
 	c.HTTP.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	for _, path := range []string{talkerPath, talkerPath + ":http", services + "/talk", services + "/talk:80", services + "/http:talk:web"} {
-		if got := c.With("Cookie", "a=b").Do("OPTIONS", path+"/proxy/a%2Fb/?c=d", "7").Body; got != "OPTIONS /a%2Fb/?c=d 7 [Connection Content-Length User-Agent X-Forwarded-Uri]" {
+	for _, path := range []string{
+		talkerPath, talkerPath + ":http", services + "/talk", services + "/talk:80", services + "/http:talk:web",
+	} {
+		got := c.With("Cookie", "a=b").Do("OPTIONS", path+"/proxy/a%2Fb/?c=d", "7").Body
+		if got != "OPTIONS /a%2Fb/?c=d 7 [Connection Content-Length User-Agent X-Forwarded-Uri]" {
 			t.Errorf("%s: %s", path, got)
 		}
 	}
-	if a := c.Get(proxy + "/page"); !strings.HasPrefix(a.Body, `<a href="`+proxy+`/x">a</a><A HREF=y>`) || a.Header.Get("Set-Cookie") != "" ||
+	a := c.Get(proxy + "/page")
+	if !strings.HasPrefix(a.Body, `<a href="`+proxy+`/x">a</a><A HREF=y>`) || a.Header.Get("Set-Cookie") != "" ||
 		!strings.HasPrefix(a.Header.Get("Content-Security-Policy"), "sandbox") {
 		t.Errorf("%v %s", a.Header, a.Body)
 	}
-	for path, want := range map[string]string{"?a=b": "/?a=b", "/redirect?to=/x": "/x", "/redirect?to=../../../secrets": "/secrets"} {
+	for path, want := range map[string]string{
+		"?a=b":                          "/?a=b",
+		"/redirect?to=/x":               "/x",
+		"/redirect?to=../../../secrets": "/secrets",
+	} {
 		if got := c.Try("GET", proxy+path, "").Header.Get("Location"); got != proxy+want {
 			t.Errorf("%s leads to %s", path, got)
 		}
@@ -304,9 +337,13 @@ func checkPodProxy(t *testing.T, c *servertest.Cluster) {
 	}
 
 	c.Do("POST", services, `{metadata: {name: plain}, spec: {ports: [{port: 80}]}}`)
-	slice := clusterparts.EndpointSlice{Service: "plain", Ports: []clusterparts.EndpointPort{{Port: 8080}}, Endpoints: []clusterparts.Endpoint{
-		{Addr: netip.MustParseAddr(c.Get(talkerPath).At("status.podIP")), Ready: true},
-	}}
+	slice := clusterparts.EndpointSlice{
+		Service: "plain",
+		Ports:   []clusterparts.EndpointPort{{Port: 8080}},
+		Endpoints: []clusterparts.Endpoint{
+			{Addr: netip.MustParseAddr(c.Get(talkerPath).At("status.podIP")), Ready: true},
+		},
+	}
 	if _, err := c.Node("n1").Slices.Put(t.Context(), "default/plain", slice); err != nil {
 		t.Fatal(err)
 	}
@@ -343,7 +380,12 @@ func TestStreamsWithClientGo(t *testing.T) {
 				executor, _ = remotecommand.NewSPDYExecutor(config, "POST", u)
 			}
 			var stdout, stderr strings.Builder
-			options := remotecommand.StreamOptions{Stdout: &stdout, Stderr: &stderr, Tty: u.Query().Has("tty"), TerminalSizeQueue: &oneTerminalSize{}}
+			options := remotecommand.StreamOptions{
+				Stdout:            &stdout,
+				Stderr:            &stderr,
+				Tty:               u.Query().Has("tty"),
+				TerminalSizeQueue: &oneTerminalSize{},
+			}
 			if e.input != "" {
 				options.Stdin = strings.NewReader(e.input)
 			}
@@ -356,9 +398,13 @@ func TestStreamsWithClientGo(t *testing.T) {
 
 	transport, upgrader, _ := spdy.RoundTripperFor(config)
 	tunnel, _ := portforward.NewSPDYOverWebsocketDialerForStreaming(address("/portforward"), config)
-	for _, dialer := range []httpstream.Dialer{tunnel, spdy.NewDialerForStreaming(upgrader, &http.Client{Transport: transport}, "POST", address("/portforward"))} {
+	for _, dialer := range []httpstream.Dialer{
+		tunnel,
+		spdy.NewDialerForStreaming(upgrader, &http.Client{Transport: transport}, "POST", address("/portforward")),
+	} {
 		stop, ready, ended := make(chan struct{}), make(chan struct{}), make(chan error)
-		forwarder, _ := portforward.NewOnAddressesForStreaming(dialer, []string{"127.0.0.1"}, []string{":8080"}, stop, ready, nil, nil)
+		forwarder, _ := portforward.NewOnAddressesForStreaming(dialer, []string{"127.0.0.1"}, []string{":8080"}, stop,
+			ready, nil, nil)
 		go func() { ended <- forwarder.ForwardPorts() }()
 		select {
 		case <-ready:
@@ -367,7 +413,9 @@ func TestStreamsWithClientGo(t *testing.T) {
 		}
 		ports, _ := forwarder.GetPorts()
 		client := c.With("Content-Type", "text/plain")
-		client.URL, client.HTTP = fmt.Sprint("http://127.0.0.1:", ports[0].Local), &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+		client.URL, client.HTTP = fmt.Sprint("http://127.0.0.1:", ports[0].Local), &http.Client{
+			Transport: &http.Transport{DisableKeepAlives: true},
+		}
 		for range 3 {
 			if got := client.Do("PUT", "/", large).Body; !strings.HasPrefix(got, "PUT / "+large) {
 				t.Errorf("%d bytes came back", len(got))
@@ -383,9 +431,13 @@ func TestMetricsForTop(t *testing.T) {
 		const group, usage = "/apis/metrics.k8s.io/v1beta1/", "map[cpu:250m memory:64Mi]"
 		startTalker(c)
 		for _, e := range [][3]string{
-			{"namespaces/default/pods/talker", "containers.0", "map[name:app usage:" + usage + "]"}, {"nodes/n1", "usage", usage},
-			{"pods?labelSelector=app=talker", "items.#", "1"}, {"pods?labelSelector=app=other", "items.#", "0"},
-			{"namespaces/def/pods", "items.#", "0"}, {"namespaces/default/pods/talk", "code", "404"}, {"nodes", "kind", "NodeMetricsList"},
+			{"namespaces/default/pods/talker", "containers.0", "map[name:app usage:" + usage + "]"},
+			{"nodes/n1", "usage", usage},
+			{"pods?labelSelector=app=talker", "items.#", "1"},
+			{"pods?labelSelector=app=other", "items.#", "0"},
+			{"namespaces/def/pods", "items.#", "0"},
+			{"namespaces/default/pods/talk", "code", "404"},
+			{"nodes", "kind", "NodeMetricsList"},
 		} {
 			if a := c.Try("GET", group+e[0], ""); a.At(e[1]) != e[2] {
 				t.Errorf("%s: %s", e[0], a.Body)

@@ -28,7 +28,8 @@ func TestWritesAreConditional(t *testing.T) {
 		c.Refused(409, "already exists", "POST", leasesNS, `{metadata: {name: a}}`)
 		wantAt(t, c.Do("PUT", leasesNS+"/a", first.Body), "metadata.resourceVersion", first.GetResourceVersion())
 		second := c.Do("PUT", leasesNS+"/a", strings.Replace(first.Body, `"one"`, `"two"`, 1))
-		wantAt(t, c.Get(leasesNS+"/a"), "spec.holderIdentity", "two", "metadata.uid", string(first.GetUID()), "metadata.resourceVersion", second.GetResourceVersion())
+		wantAt(t, c.Get(leasesNS+"/a"), "spec.holderIdentity", "two", "metadata.uid", string(first.GetUID()),
+			"metadata.resourceVersion", second.GetResourceVersion())
 		c.Refused(409, "has been modified", "PUT", leasesNS+"/a", first.Body)
 		c.Refused(409, "UID", "DELETE", leasesNS+"/a", `{preconditions: {uid: mine}}`)
 		wantAt(t, c.Do("DELETE", leasesNS+"/a", ""), "status", "Success")
@@ -40,17 +41,18 @@ func TestWritesAreConditional(t *testing.T) {
 }
 
 func TestConcurrentPatchesAllCount(t *testing.T) {
-	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}}, func(t *testing.T, c *servertest.Cluster) {
-		c.Do("POST", coreNS+"configmaps", `{metadata: {name: a}}`)
-		var wg sync.WaitGroup
-		for i := range 12 {
-			wg.Go(func() { c.Clients[i%3].Try("MERGE", coreNS+"configmaps/a", fmt.Sprintf(`{data: {k%d: v}}`, i)) })
-		}
-		wg.Wait()
-		if len(kube.Field[map[string]any](c.Get(coreNS+"configmaps/a").Object, "data")) != 12 {
-			t.Error(c.Get(coreNS + "configmaps/a").Body)
-		}
-	})
+	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
+		func(t *testing.T, c *servertest.Cluster) {
+			c.Do("POST", coreNS+"configmaps", `{metadata: {name: a}}`)
+			var wg sync.WaitGroup
+			for i := range 12 {
+				wg.Go(func() { c.Clients[i%3].Try("MERGE", coreNS+"configmaps/a", fmt.Sprintf(`{data: {k%d: v}}`, i)) })
+			}
+			wg.Wait()
+			if len(kube.Field[map[string]any](c.Get(coreNS+"configmaps/a").Object, "data")) != 12 {
+				t.Error(c.Get(coreNS + "configmaps/a").Body)
+			}
+		})
 }
 
 func TestFourPatchesAndScale(t *testing.T) {
@@ -61,14 +63,20 @@ func TestFourPatchesAndScale(t *testing.T) {
 		}
 		settled := c.Await(web, "status.observedGeneration", "1")
 		time.Sleep(2 * time.Second)
-		wantAt(t, c.Do("APPLY", web+"?fieldManager=ann", strings.Replace(plainDeployment("web", 0, ""), "10m", `"0.01"`, 1)),
+		wantAt(t, c.Do("APPLY", web+"?fieldManager=ann",
+			strings.Replace(plainDeployment("web", 0, ""), "10m", `"0.01"`, 1)),
 			"metadata.managedFields.0.time", settled.At("metadata.managedFields.0.time"))
-		wantAt(t, c.Do("STRATEGIC", web, `{spec: {template: {spec: {containers: [{name: b, image: b}]}}}}`), containers+"#", "2", "metadata.generation", "2")
-		wantAt(t, c.Do("JSONPATCH", web, `[{op: remove, path: /spec/template/spec/containers/0}]`), containers+"0.name", "a")
+		wantAt(t, c.Do("STRATEGIC", web, `{spec: {template: {spec: {containers: [{name: b, image: b}]}}}}`),
+			containers+"#", "2", "metadata.generation", "2")
+		wantAt(t, c.Do("JSONPATCH", web, `[{op: remove, path: /spec/template/spec/containers/0}]`),
+			containers+"0.name", "a")
 		c.Refused(422, "does not apply", "JSONPATCH", web, `[{op: test, path: /spec/replicas, value: 5}]`)
-		wantAt(t, c.Do("MERGE", web+"/scale?fieldManager=bob", `{spec: {replicas: 2}}`), "kind", "Scale", "spec.replicas", "2", "status.selector", "app=web")
-		c.Refused(409, `conflict with "bob" with subresource "scale"`, "APPLY", web+"?fieldManager=ann", plainDeployment("web", 1, ""))
-		wantAt(t, c.Do("APPLY", web+"?fieldManager=ann&force=true", plainDeployment("web", 1, "labels: {x: z}")), "spec.replicas", "1")
+		wantAt(t, c.Do("MERGE", web+"/scale?fieldManager=bob", `{spec: {replicas: 2}}`), "kind", "Scale",
+			"spec.replicas", "2", "status.selector", "app=web")
+		c.Refused(409, `conflict with "bob" with subresource "scale"`,
+			"APPLY", web+"?fieldManager=ann", plainDeployment("web", 1, ""))
+		wantAt(t, c.Do("APPLY", web+"?fieldManager=ann&force=true", plainDeployment("web", 1, "labels: {x: z}")),
+			"spec.replicas", "1")
 		wantAt(t, c.Do("APPLY", web+"?fieldManager=ann", plainDeployment("web", 1, "")), "metadata.labels", "<nil>")
 		wantAt(t, c.Do("PUT", web+"/scale", `{spec: {}}`), "spec.replicas", "0")
 	})
@@ -79,10 +87,12 @@ func TestDryRunsWriteNothing(t *testing.T) {
 		stored := c.Do("POST", coreNS+"configmaps", `{metadata: {name: a}}`)
 		time.Sleep(time.Minute)
 		before := c.Node("n1").Store.Revision()
-		if a := c.Do("POST", coreNS+"services?dryRun=All", `{metadata: {name: s}, spec: {ports: [{port: 80}]}}`); a.At("spec.clusterIP") == "<nil>" {
+		a := c.Do("POST", coreNS+"services?dryRun=All", `{metadata: {name: s}, spec: {ports: [{port: 80}]}}`)
+		if a.At("spec.clusterIP") == "<nil>" {
 			t.Error(a.Body)
 		}
-		wantAt(t, c.Do("MERGE", coreNS+"configmaps/a?dryRun=All", `{data: {k: v}}`), "data.k", "v", "metadata.uid", string(stored.GetUID()))
+		wantAt(t, c.Do("MERGE", coreNS+"configmaps/a?dryRun=All", `{data: {k: v}}`), "data.k", "v",
+			"metadata.uid", string(stored.GetUID()))
 		c.Do("DELETE", coreNS+"configmaps/a", `{dryRun: [All]}`)
 		c.Do("DELETE", coreNS+"configmaps?dryRun=All", `{}`)
 		c.Do("POST", "/api/v1/namespaces?dryRun=All", `{metadata: {name: x}}`)
@@ -95,8 +105,10 @@ func TestDryRunsWriteNothing(t *testing.T) {
 
 func TestBadRequestsAreRefusedByName(t *testing.T) {
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
-		c.Refused(400, "spec.leaseDurationSeconds", "POST", leasesNS, `{metadata: {name: a}, spec: {leaseDurationSeconds: 4294967297}}`)
-		c.Refused(400, `unknown field "spec.holder"`, "POST", leasesNS+"?fieldValidation=Strict", `{metadata: {name: a}, spec: {holder: x}}`)
+		c.Refused(400, "spec.leaseDurationSeconds", "POST", leasesNS,
+			`{metadata: {name: a}, spec: {leaseDurationSeconds: 4294967297}}`)
+		c.Refused(400, `unknown field "spec.holder"`,
+			"POST", leasesNS+"?fieldValidation=Strict", `{metadata: {name: a}, spec: {holder: x}}`)
 		c.Refused(400, "namespace", "POST", leasesNS, `{metadata: {name: a, namespace: kube-system}}`)
 		c.Refused(400, "does not match the name", "PUT", leasesNS+"/a", `{metadata: {name: b}}`)
 		c.Refused(400, "must be a Lease", "POST", leasesNS, `{kind: Pod, metadata: {name: a}}`)
@@ -112,7 +124,8 @@ func TestBadRequestsAreRefusedByName(t *testing.T) {
 		c.With("Content-Type", "text/plain").Refused(415, "text/plain", "POST", leasesNS, "x")
 		raw := c.With("Content-Type", "application/yaml")
 		raw.Refused(400, "levels", "POST", leasesNS, strings.Repeat(`{"a":`, 600)+"1"+strings.Repeat("}", 600))
-		raw.Refused(400, "aliases", "POST", leasesNS, "a: &a "+strings.Repeat("x", 100_000)+"\nb: ["+strings.Repeat("*a,", 100)+"]")
+		raw.Refused(400, "aliases", "POST", leasesNS,
+			"a: &a "+strings.Repeat("x", 100_000)+"\nb: ["+strings.Repeat("*a,", 100)+"]")
 		raw.With("Expect", "100-continue").Refused(413, "limit", "POST", leasesNS, strings.Repeat(" ", 3<<20+1))
 		wantAt(t, c.Get(leasesNS), "items.#", "0")
 
@@ -124,27 +137,31 @@ func TestBadRequestsAreRefusedByName(t *testing.T) {
 }
 
 func TestPagesAreOfOneRevisionOnAnyServer(t *testing.T) {
-	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 2}}, func(t *testing.T, c *servertest.Cluster) {
-		for _, name := range []string{"a", "b", "c", "d"} {
-			c.Do("POST", leasesNS, "metadata: {name: "+name+"}")
-		}
-		first := c.Get(leasesNS + "?limit=2")
-		wantAt(t, first, "items.#", "2", "metadata.remainingItemCount", "2")
-		c.Do("DELETE", leasesNS+"/c", "")
-		c.Do("POST", leasesNS, "metadata: {name: e}")
-		wantAt(t, c.Get(leasesNS), "items.2.metadata.name", "d", "items.3.metadata.name", "e")
-		next := leasesNS + "?limit=2&continue=" + first.GetContinue()
-		for _, client := range c.Clients {
-			wantAt(t, client.Get(next), "items.0.metadata.name", "c", "items.1.metadata.name", "d", "metadata.continue", "<nil>")
-		}
-		store := c.Node("n1").Store
-		if err := store.Compact(t.Context(), store.Revision()); err != nil {
-			t.Fatal(err)
-		}
-		expired := c.Await(next, "code", "410")
-		wantAt(t, c.Get(leasesNS+"?continue="+expired.GetContinue()), "items.0.metadata.name", "d", "items.#", "2")
-		wantAt(t, c.Watch(leasesNS + "?resourceVersion=" + first.GetResourceVersion())[0], "type", "ERROR", "object.code", "410")
-	})
+	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 2}},
+		func(t *testing.T, c *servertest.Cluster) {
+			for _, name := range []string{"a", "b", "c", "d"} {
+				c.Do("POST", leasesNS, "metadata: {name: "+name+"}")
+			}
+			first := c.Get(leasesNS + "?limit=2")
+			wantAt(t, first, "items.#", "2", "metadata.remainingItemCount", "2")
+			c.Do("DELETE", leasesNS+"/c", "")
+			c.Do("POST", leasesNS, "metadata: {name: e}")
+			wantAt(t, c.Get(leasesNS), "items.2.metadata.name", "d", "items.3.metadata.name", "e")
+			next := leasesNS + "?limit=2&continue=" + first.GetContinue()
+			for _, client := range c.Clients {
+				wantAt(t, client.Get(next), "items.0.metadata.name", "c", "items.1.metadata.name", "d",
+					"metadata.continue",
+					"<nil>")
+			}
+			store := c.Node("n1").Store
+			if err := store.Compact(t.Context(), store.Revision()); err != nil {
+				t.Fatal(err)
+			}
+			expired := c.Await(next, "code", "410")
+			wantAt(t, c.Get(leasesNS+"?continue="+expired.GetContinue()), "items.0.metadata.name", "d", "items.#", "2")
+			wantAt(t, c.Watch(leasesNS + "?resourceVersion=" + first.GetResourceVersion())[0], "type", "ERROR",
+				"object.code", "410")
+		})
 }
 
 func TestWatchResumesWithinATransaction(t *testing.T) {
@@ -169,13 +186,17 @@ func TestStalledWatchHoldsUpNobody(t *testing.T) {
 		stalled := c.Send("GET", path+"&watch=1", "")
 		defer stalled.Body.Close()
 		from, began := c.Get(path).GetResourceVersion(), time.Now()
-		big := state.ConfigMap{Labels: clusterparts.Labels{"big": ""}, Data: map[string]string{"k": strings.Repeat("x", 200<<10)}}
+		big := state.ConfigMap{
+			Labels: clusterparts.Labels{"big": ""},
+			Data:   map[string]string{"k": strings.Repeat("x", 200<<10)},
+		}
 		for i := range 10 {
 			if _, err := c.Node("n1").ConfigMaps.Put(t.Context(), fmt.Sprint("default/big", i), big); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if events := c.Watch(path + "&resourceVersion=" + from); len(events) < 10 || time.Since(began) > 2*time.Second || c.Server.Stats().Streams != 1 {
+		events := c.Watch(path + "&resourceVersion=" + from)
+		if len(events) < 10 || time.Since(began) > 2*time.Second || c.Server.Stats().Streams != 1 {
 			t.Errorf("another watch has got %d events after %v; %+v", len(events), time.Since(began), c.Server.Stats())
 		}
 		time.Sleep(2 * time.Minute)
@@ -186,22 +207,23 @@ func TestStalledWatchHoldsUpNobody(t *testing.T) {
 }
 
 func TestServerWithoutMajorityServesOnlyWhatMayBeStale(t *testing.T) {
-	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}}, func(t *testing.T, c *servertest.Cluster) {
-		c.Do("POST", leasesNS, "metadata: {name: a}")
-		c.Partition("n1")
-		time.Sleep(10 * time.Second)
-		c.Clients[1].Do("DELETE", leasesNS+"/a", "")
-		c.Refused(503, "no majority", "GET", leasesNS+"/a", "")
-		c.Refused(503, "not ready", "GET", "/readyz", "")
-		c.Get(leasesNS + "/a?resourceVersion=0")
-		c.Heal()
-		c.Refused(404, "not found", "GET", leasesNS+"/a", "")
-		c.Node("n1").Close()
-		<-c.Server.Done()
-		if !errors.Is(c.Server.Err(), clusterparts.ErrClosed) {
-			t.Error(c.Server.Err())
-		}
-	})
+	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
+		func(t *testing.T, c *servertest.Cluster) {
+			c.Do("POST", leasesNS, "metadata: {name: a}")
+			c.Partition("n1")
+			time.Sleep(10 * time.Second)
+			c.Clients[1].Do("DELETE", leasesNS+"/a", "")
+			c.Refused(503, "no majority", "GET", leasesNS+"/a", "")
+			c.Refused(503, "not ready", "GET", "/readyz", "")
+			c.Get(leasesNS + "/a?resourceVersion=0")
+			c.Heal()
+			c.Refused(404, "not found", "GET", leasesNS+"/a", "")
+			c.Node("n1").Close()
+			<-c.Server.Done()
+			if !errors.Is(c.Server.Err(), clusterparts.ErrClosed) {
+				t.Error(c.Server.Err())
+			}
+		})
 }
 
 func TestOpenNamesAllInvalidFields(t *testing.T) {
@@ -214,44 +236,60 @@ func TestOpenNamesAllInvalidFields(t *testing.T) {
 // A new manager has nothing in the cache of shapes, and so is the oracle.
 func TestLikeObjectsGetTheirOwnManagedFields(t *testing.T) {
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
-		for i, spec := range []string{"ports: [{port: 1}]", "ports: [{port: 2}]", "ports: [{port: 2}], selector: {a: b}", "ports: [{port: 2}], selector: {a: c}", "ports: [{port: 1}]"} {
+		for i, spec := range []string{
+			"ports: [{port: 1}]", "ports: [{port: 2}]", "ports: [{port: 2}], selector: {a: b}",
+			"ports: [{port: 2}], selector: {a: c}", "ports: [{port: 1}]",
+		} {
 			time.Sleep(time.Second)
 			body := "{metadata: {generateName: a}, spec: {" + spec + "}}"
-			want := c.Do("POST", fmt.Sprint(coreNS, "services?fieldManager=fresh", i), body).At("metadata.managedFields")
-			wantAt(t, c.Do("POST", coreNS+"services?fieldManager=same", body), "metadata.managedFields", strings.Replace(want, fmt.Sprint("fresh", i), "same", 1))
+			want := c.Do("POST", fmt.Sprint(coreNS, "services?fieldManager=fresh", i),
+				body).At("metadata.managedFields")
+			wantAt(t, c.Do("POST", coreNS+"services?fieldManager=same", body),
+				"metadata.managedFields", strings.Replace(want, fmt.Sprint("fresh", i), "same", 1))
 		}
 	})
 }
 
 func TestCertificateOutlastsARestartWithoutMajority(t *testing.T) {
-	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}}, func(t *testing.T, c *servertest.Cluster) {
-		network, roots := memnet.New(memnet.Config{}), x509.NewCertPool()
-		defer network.Close()
-		ca, _ := c.Server.CA(t.Context())
-		roots.AppendCertsFromPEM(ca)
-		for range 2 {
-			host := network.Host("api")
-			server, err := apiserver.Open(apiserver.Config{Node: c.Node("n1"), Listen: host.Addr().String() + ":0", Network: host})
-			if err != nil {
-				t.Fatal(err)
+	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
+		func(t *testing.T, c *servertest.Cluster) {
+			network, roots := memnet.New(memnet.Config{}), x509.NewCertPool()
+			defer network.Close()
+			ca, _ := c.Server.CA(t.Context())
+			roots.AppendCertsFromPEM(ca)
+			for range 2 {
+				host := network.Host("api")
+				server, err := apiserver.Open(apiserver.Config{
+					Node:    c.Node("n1"),
+					Listen:  host.Addr().String() + ":0",
+					Network: host,
+				})
+				if err != nil {
+					t.Fatal(err)
+				}
+				raw, _ := host.DialContext(t.Context(), "tcp", server.Addr().String())
+				err = tls.Client(raw, &tls.Config{RootCAs: roots, ServerName: "localhost"}).Handshake()
+				if err != nil {
+					t.Error(err)
+				}
+				raw.Close()
+				server.Close()
+				for _, node := range c.Nodes() {
+					node.Close()
+				}
+				c.Start("n1")
 			}
-			raw, _ := host.DialContext(t.Context(), "tcp", server.Addr().String())
-			if err := tls.Client(raw, &tls.Config{RootCAs: roots, ServerName: "localhost"}).Handshake(); err != nil {
-				t.Error(err)
-			}
-			raw.Close()
-			server.Close()
-			for _, node := range c.Nodes() {
-				node.Close()
-			}
-			c.Start("n1")
-		}
-	})
+		})
 }
 
 func TestCreationAnswersWhatIsReadLater(t *testing.T) {
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
-		for _, rest := range []string{"}", "labels: {a: b}, annotations: {" + corev1.LastAppliedConfigAnnotation + ": x}}, data: {a: <}, binaryData: {b: AA==}", "}, immutable: false, data: {}"} {
+		for _, rest := range []string{
+			"}",
+			"labels: {a: b}, annotations: {" + corev1.LastAppliedConfigAnnotation +
+				": x}}, data: {a: <}, binaryData: {b: AA==}",
+			"}, immutable: false, data: {}",
+		} {
 			created := c.Do("POST", coreNS+"configmaps", "{metadata: {generateName: a, "+rest+"}")
 			if read := c.Get(coreNS + "configmaps/" + created.GetName()); read.Body != created.Body {
 				t.Errorf("created %s, and read %s", created.Body, read.Body)

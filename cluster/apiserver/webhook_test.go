@@ -82,7 +82,8 @@ func (s *hookServer) clientConfig(name string) string {
 }
 
 func (s *hookServer) configuration(name, members string) string {
-	return fmt.Sprintf(`{metadata: {name: %s}, webhooks: [{name: %[1]s.shop.example, sideEffects: None, admissionReviewVersions: [v1], %s, %s}]}`, name, s.clientConfig(name), members)
+	return fmt.Sprintf(`{metadata: {name: %s}, webhooks: [{name: %[1]s.shop.example, sideEffects: None, admissionReviewVersions: [v1], %s, %s}]}`,
+		name, s.clientConfig(name), members)
 }
 
 type hookAnswer = admissionv1.AdmissionResponse
@@ -98,11 +99,17 @@ func (s *hookServer) answer(name string, decide func(request servertest.Answer) 
 }
 
 func hookAdds(path string, value any) hookAnswer {
-	return hookAnswer{Allowed: true, PatchType: new(admissionv1.PatchTypeJSONPatch), Patch: kube.Encode([]any{map[string]any{"op": "add", "path": path, "value": value}})}
+	return hookAnswer{
+		Allowed:   true,
+		PatchType: new(admissionv1.PatchTypeJSONPatch),
+		Patch:     kube.Encode([]any{map[string]any{"op": "add", "path": path, "value": value}}),
+	}
 }
 
 func hookDenies(r servertest.Answer) hookAnswer {
-	text := fmt.Sprint([]string{r.At("operation"), r.At("object.kind"), r.At("oldObject.kind"), r.At("userInfo.username"), r.At("dryRun")})
+	text := fmt.Sprint([]string{
+		r.At("operation"), r.At("object.kind"), r.At("oldObject.kind"), r.At("userInfo.username"), r.At("dryRun"),
+	})
 	return hookAnswer{Result: &metav1.Status{Code: 403, Message: text}}
 }
 
@@ -121,9 +128,12 @@ func TestWebhooksMutateInOrder(t *testing.T) {
 		expectWarned(t, a, "greetings from b")
 		c.Refused(500, "cannot be changed", "DELETE", hookedMaps+"/m", "")
 
-		hooks.answer("move", func(servertest.Answer) hookAnswer { return hookAdds("/metadata/namespace", "kube-system") })
+		hooks.answer("move", func(servertest.Answer) hookAnswer {
+			return hookAdds("/metadata/namespace", "kube-system")
+		})
 		c.Do("POST", mutatingHooks, hooks.configuration("move", hookOnMaps))
-		expectMembers(t, c.Do("POST", hookedMaps, `{metadata: {name: stays}, data: {trail: ""}}`), "metadata.namespace=default")
+		expectMembers(t, c.Do("POST", hookedMaps, `{metadata: {name: stays}, data: {trail: ""}}`),
+			"metadata.namespace=default")
 	})
 }
 
@@ -133,11 +143,15 @@ func TestWebhooksSeeTheirVersion(t *testing.T) {
 			if r.At("kind.kind") == "Scale" {
 				return hookAdds("/spec/replicas", 2)
 			}
-			return hookAdds("/metadata/annotations", map[string]string{"seen": r.At("object.apiVersion") + " for " + r.At("requestKind.version")})
+			return hookAdds("/metadata/annotations", map[string]string{
+				"seen": r.At("object.apiVersion") + " for " + r.At("requestKind.version"),
+			})
 		})
 		c.Do("POST", crdPath, gizmoDefinition)
-		c.Do("POST", mutatingHooks, hooks.configuration("h", `rules: [{operations: ["*"], apiGroups: ["*"], apiVersions: [v1], resources: [gizmos, "*/scale"]}]`))
-		expectMembers(t, c.Do("POST", gizmosV2, `metadata: {name: a}`), "metadata.annotations.seen=shop.example/v1 for v2")
+		c.Do("POST", mutatingHooks, hooks.configuration("h",
+			`rules: [{operations: ["*"], apiGroups: ["*"], apiVersions: [v1], resources: [gizmos, "*/scale"]}]`))
+		expectMembers(t, c.Do("POST", gizmosV2, `metadata: {name: a}`),
+			"metadata.annotations.seen=shop.example/v1 for v2")
 		expectMembers(t, c.Do("MERGE", gizmosV1+"/a/scale", `spec: {replicas: 5}`), "spec.replicas=2")
 		c.Do("STRATEGIC", mutatingHooks+"/h", `webhooks: [{name: h.shop.example, matchPolicy: Exact}]`)
 		expectMembers(t, c.Do("POST", gizmosV2, `metadata: {name: b}`), "metadata.annotations=<nil>")
@@ -145,7 +159,8 @@ func TestWebhooksSeeTheirVersion(t *testing.T) {
 		hooks.answer("deep", func(servertest.Answer) hookAnswer {
 			return hookAdds("/deep", json.RawMessage(strings.Repeat("[", 600)+strings.Repeat("]", 600)))
 		})
-		c.Do("POST", mutatingHooks, hooks.configuration("deep", `rules: [{operations: ["*"], apiGroups: ["*"], apiVersions: [v2], resources: [gizmos]}]`))
+		c.Do("POST", mutatingHooks, hooks.configuration("deep",
+			`rules: [{operations: ["*"], apiGroups: ["*"], apiVersions: [v2], resources: [gizmos]}]`))
 		c.Refused(500, "levels", "POST", gizmosV2, `metadata: {name: c}`)
 	})
 }
@@ -153,12 +168,15 @@ func TestWebhooksSeeTheirVersion(t *testing.T) {
 func TestWebhooksSelect(t *testing.T) {
 	runWithHooks(t, func(t *testing.T, c *servertest.Cluster, hooks *hookServer) {
 		hooks.answer("deny", hookDenies)
-		c.Do("POST", validatingHooks, hooks.configuration("deny", hookOnMaps+`, objectSelector: {matchLabels: {a: b}}, namespaceSelector: {matchLabels: {c: d}}`))
+		c.Do("POST", validatingHooks, hooks.configuration("deny",
+			hookOnMaps+`, objectSelector: {matchLabels: {a: b}}, namespaceSelector: {matchLabels: {c: d}}`))
 		c.Do("POST", hookedMaps, `metadata: {name: early, labels: {a: b}}`)
 		c.Do("MERGE", "/api/v1/namespaces/default", `metadata: {labels: {c: d}}`)
 		c.Do("POST", hookedMaps, `metadata: {name: plain}`)
-		c.Refused(403, "denied the request: [CREATE ConfigMap <nil> admin true]", "POST", hookedMaps+"?dryRun=All", `metadata: {name: late, labels: {a: b}}`)
-		c.Refused(403, "[UPDATE ConfigMap ConfigMap admin false]", "MERGE", hookedMaps+"/early", `metadata: {labels: null}`)
+		c.Refused(403, "denied the request: [CREATE ConfigMap <nil> admin true]",
+			"POST", hookedMaps+"?dryRun=All", `metadata: {name: late, labels: {a: b}}`)
+		c.Refused(403, "[UPDATE ConfigMap ConfigMap admin false]",
+			"MERGE", hookedMaps+"/early", `metadata: {labels: null}`)
 		c.Refused(403, "[DELETE <nil> ConfigMap", "DELETE", hookedMaps+"?labelSelector=a", "")
 	})
 }
@@ -166,11 +184,15 @@ func TestWebhooksSelect(t *testing.T) {
 func TestWebhookInAPodGuardsSubresources(t *testing.T) {
 	runWithHooks(t, func(t *testing.T, c *servertest.Cluster, hooks *hookServer) {
 		hooks.answer("deny", hookDenies)
-		c.Do("POST", hookedPods, `{metadata: {name: p, labels: {a: b}}, spec: {containers: [{name: c, image: i, ports: [{containerPort: 8443}]}]}}`)
-		c.Do("POST", "/api/v1/namespaces/default/services", `{metadata: {name: hooks}, spec: {selector: {a: b}, ports: [{port: 443, targetPort: 8443}]}}`)
+		c.Do("POST", hookedPods,
+			`{metadata: {name: p, labels: {a: b}}, spec: {containers: [{name: c, image: i, ports: [{containerPort: 8443}]}]}}`)
+		c.Do("POST", "/api/v1/namespaces/default/services",
+			`{metadata: {name: hooks}, spec: {selector: {a: b}, ports: [{port: 443, targetPort: 8443}]}}`)
 		time.Sleep(15 * time.Second)
-		everything := hooks.configuration("deny", `rules: [{operations: ["*"], apiGroups: ["*"], apiVersions: ["*"], resources: ["*/*"]}]`)
-		everything = regexp.MustCompile(`url: ".*?"`).ReplaceAllString(everything, "service: {namespace: default, name: hooks, path: /deny}")
+		everything := hooks.configuration("deny",
+			`rules: [{operations: ["*"], apiGroups: ["*"], apiVersions: ["*"], resources: ["*/*"]}]`)
+		everything = regexp.MustCompile(`url: ".*?"`).ReplaceAllString(everything,
+			"service: {namespace: default, name: hooks, path: /deny}")
 		expectWarned(t, c.Do("POST", validatingHooks, everything), "not those of Deployments")
 		c.Refused(403, "[CONNECT PodExecOptions", "POST", hookedPods+"/p/exec?command=ls&stdout=1", "")
 		c.Refused(403, "[CREATE Eviction", "POST", hookedPods+"/p/eviction", `metadata: {name: p}`)
@@ -180,12 +202,22 @@ func TestWebhookInAPodGuardsSubresources(t *testing.T) {
 
 func TestWebhookFailures(t *testing.T) {
 	runWithHooks(t, func(t *testing.T, c *servertest.Cluster, hooks *hookServer) {
-		hooks.answer("slow", func(servertest.Answer) hookAnswer { time.Sleep(3 * time.Second); return hookAnswer{Allowed: true} })
+		hooks.answer("slow", func(servertest.Answer) hookAnswer {
+			time.Sleep(3 * time.Second)
+			return hookAnswer{Allowed: true}
+		})
 		hooks.answer("uid", func(servertest.Answer) hookAnswer { return hookAnswer{Allowed: true, UID: "other"} })
 		hooks.answer("patch", func(servertest.Answer) hookAnswer { return hookAdds("/data", nil) })
 		hooks.Handle("/moved", http.RedirectHandler("/uid", http.StatusTemporaryRedirect))
 		hooks.HandleFunc("/huge", func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, 17<<20)) })
-		for name, text := range map[string]string{"slow": "deadline", "uid": "request's uid", "patch": "no patch", "moved": "307", "huge": "more than", "stranger": "certificate"} {
+		for name, text := range map[string]string{
+			"slow":     "deadline",
+			"uid":      "request's uid",
+			"patch":    "no patch",
+			"moved":    "307",
+			"huge":     "more than",
+			"stranger": "certificate",
+		} {
 			configuration := hooks.configuration(name, hookOnMaps+", timeoutSeconds: 2")
 			if name == "stranger" {
 				configuration = strings.Replace(configuration, hooks.bundle, "null", 1)
@@ -196,8 +228,14 @@ func TestWebhookFailures(t *testing.T) {
 			expectWarned(t, c.Do("POST", hookedMaps, `metadata: {generateName: m}`), "is ignored")
 			c.Do("DELETE", validatingHooks+"/"+name, "")
 		}
-		for _, bad := range [][3]string{{"https", "http", "url"}, {"None", "Some", "sideEffects"}, {`["*"]`, "[PATCH]", "operations"}, {"[v1]", "[v9]", "admissionReviewVersions"}} {
-			c.Refused(422, bad[2], "POST", validatingHooks, strings.Replace(hooks.configuration("bad", hookOnMaps), bad[0], bad[1], 1))
+		for _, bad := range [][3]string{
+			{"https", "http", "url"},
+			{"None", "Some", "sideEffects"},
+			{`["*"]`, "[PATCH]", "operations"},
+			{"[v1]", "[v9]", "admissionReviewVersions"},
+		} {
+			c.Refused(422, bad[2], "POST", validatingHooks,
+				strings.Replace(hooks.configuration("bad", hookOnMaps), bad[0], bad[1], 1))
 		}
 		time.Sleep(3 * time.Second) // for the slow one
 	})
@@ -217,10 +255,11 @@ func TestAdmitFunction(t *testing.T) {
 		}
 		return nil
 	}
-	servertest.Run(t, servertest.Config{Server: func(c *apiserver.Config) { c.Admit = admit }}, func(t *testing.T, c *servertest.Cluster) {
-		expectWarned(t, c.Do("POST", hookedMaps, `metadata: {name: m}`), "signed")
-		c.Refused(403, "map[owner:admin] must stay", "DELETE", hookedMaps+"/m", "")
-		c.Refused(422, "data.owner", "POST", hookedMaps, `metadata: {name: invalid}`)
-		c.Refused(500, "Config.Admit", "POST", hookedMaps, `metadata: {name: broken}`)
-	})
+	servertest.Run(t, servertest.Config{Server: func(c *apiserver.Config) { c.Admit = admit }},
+		func(t *testing.T, c *servertest.Cluster) {
+			expectWarned(t, c.Do("POST", hookedMaps, `metadata: {name: m}`), "signed")
+			c.Refused(403, "map[owner:admin] must stay", "DELETE", hookedMaps+"/m", "")
+			c.Refused(422, "data.owner", "POST", hookedMaps, `metadata: {name: invalid}`)
+			c.Refused(500, "Config.Admit", "POST", hookedMaps, `metadata: {name: broken}`)
+		})
 }

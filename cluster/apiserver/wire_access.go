@@ -26,19 +26,33 @@ import (
 
 func (w *wiring) wireAccess() error {
 	r, store, limits := w.registry, w.node.Store, w.cfg.Limits
-	w.issuer = &authn.Issuer{Keys: &pki.Keys{Store: store, Vault: w.node.Secrets}, URL: "https://" + authn.ServiceName(w.node.Zone)}
+	w.issuer = &authn.Issuer{
+		Keys: &pki.Keys{Store: store, Vault: w.node.Secrets},
+		URL:  "https://" + authn.ServiceName(w.node.Zone),
+	}
 	w.routes[".well-known"], w.routes["openid"] = w.issuer.ServeDiscovery, w.issuer.ServeDiscovery
 	roles := rbac.New(r, w.types)
 	g := &guard.Guard{
-		Issuer: w.issuer, Authorize: roles.Authorize, Authenticate: w.askApplication, Audit: audit.New(w.cfg.Audit, w.cfg.Logger), Logger: w.cfg.Logger,
-		Users:     &ratelimit.Limiter{Rate: limits.Rate, Requests: limits.Requests, Streams: limits.Streams},
-		Strangers: &ratelimit.Limiter{Rate: limits.AnonymousRate, Requests: -1, Streams: -1},
+		Issuer:       w.issuer,
+		Authorize:    roles.Authorize,
+		Authenticate: w.askApplication,
+		Audit:        audit.New(w.cfg.Audit, w.cfg.Logger),
+		Logger:       w.cfg.Logger,
+		Users:        &ratelimit.Limiter{Rate: limits.Rate, Requests: limits.Requests, Streams: limits.Streams},
+		Strangers:    &ratelimit.Limiter{Rate: limits.AnonymousRate, Requests: -1, Streams: -1},
 	}
-	w.tls, w.guard, w.authorize = w.issuer.ServerTLS(filepath.Join(w.node.Config().Dir, "apiserver.pem"), w.listHosts), g.Serve, roles.Authorize
+	w.tls = w.issuer.ServerTLS(filepath.Join(w.node.Config().Dir, "apiserver.pem"), w.listHosts)
+	w.guard = g.Serve
+	w.authorize = roles.Authorize
 	r.Validate = append(r.Validate, audit.NameObject, roles.RefuseEscalation)
 	w.controllers["aggregated roles"] = func(ctx context.Context) error { return roles.AggregateRoles(ctx, store) }
 
-	w.types = (&reviews.Reviews{Registry: r, Issuer: w.issuer, Authorizer: roles, Authenticate: g.AuthenticateToken}).Install(w.types)
+	w.types = (&reviews.Reviews{
+		Registry:     r,
+		Issuer:       w.issuer,
+		Authorizer:   roles,
+		Authenticate: g.AuthenticateToken,
+	}).Install(w.types)
 	signer := &signing.Signer{Registry: r, Issuer: w.issuer, Authorize: roles.Authorize}
 	signer.Install(w.types)
 	w.controllers["certificates"] = signer.SignApproved
@@ -58,12 +72,16 @@ func (w *wiring) wireAccess() error {
 func (w *wiring) wireAccounts() *accounts.Accounts {
 	r, node := w.registry, w.node.Config()
 	a := &accounts.Accounts{Keys: w.issuer.Keys, Registry: r, Types: w.types, Logger: w.cfg.Logger, Port: 443}
-	a.HasTokens = slices.ContainsFunc(node.Addons, func(addon cluster.Addon) bool { return addon.Name == schema.TokenAddon })
+	a.HasTokens = slices.ContainsFunc(node.Addons, func(addon cluster.Addon) bool {
+		return addon.Name == schema.TokenAddon
+	})
 	if w.node.Proxy != nil && node.PodNetwork.Mode != cluster.Namespaces {
 		a.Port = 16443 // the proxy listens on the machine, where 443 needs root and is the gateway's
 	}
 	r.Mutate = append(r.Mutate, a.Admit)
-	r.InTransaction = append(r.InTransaction, func(tx *raftstore.Tx, c *kube.Change) error { return a.FurnishNew(w.life, tx, c) })
+	r.InTransaction = append(r.InTransaction, func(tx *raftstore.Tx, c *kube.Change) error {
+		return a.FurnishNew(w.life, tx, c)
+	})
 	w.controllers["default accounts"], w.controllers["the API's service"] = a.KeepFurnished, a.KeepService
 	if w.listener != nil {
 		w.loops["endpoint"] = func(ctx context.Context) error {
@@ -76,8 +94,8 @@ func (w *wiring) wireAccounts() *accounts.Accounts {
 	return a
 }
 
-// ensureAuthority waits for the node's row, by which the others give it the key of Secrets. A node that restarts with a full store
-// cannot write its row, but has the key.
+// ensureAuthority waits for the node's row, by which the others give it the key of Secrets. A node that restarts with a
+// full store cannot write its row, but has the key.
 func (w *wiring) ensureAuthority(ctx context.Context) error {
 	for {
 		brief, cancel := context.WithTimeout(ctx, w.node.Config().Failover/4)
@@ -111,10 +129,19 @@ func (w *wiring) advertisedAddr() netip.AddrPort {
 
 // listHosts returns those of the server's certificate. A row that cannot be read adds none.
 func (w *wiring) listHosts(ctx context.Context) []string {
-	hosts := slices.Concat(w.cfg.Hosts, []string{"localhost", "127.0.0.1", "::1", "kubernetes", "kubernetes.default", "kubernetes.default.svc", authn.ServiceName(w.node.Zone)})
+	hosts := slices.Concat(w.cfg.Hosts, []string{
+		"localhost",
+		"127.0.0.1",
+		"::1",
+		"kubernetes",
+		"kubernetes.default",
+		"kubernetes.default.svc",
+		authn.ServiceName(w.node.Zone),
+	})
 	service, _ := w.node.Services.Get(ctx, "default/kubernetes", raftstore.Local())
 	node, _ := w.node.Nodes.Get(ctx, w.node.Name(), raftstore.Local())
-	for _, addr := range slices.Concat([]netip.Addr{w.advertisedAddr().Addr(), w.node.Addr().Addr()}, node.Value.Status.Addrs, service.Value.VIPs) {
+	for _, addr := range slices.Concat([]netip.Addr{w.advertisedAddr().Addr(), w.node.Addr().Addr()},
+		node.Value.Status.Addrs, service.Value.VIPs) {
 		if addr.IsValid() {
 			hosts = append(hosts, addr.String())
 		}

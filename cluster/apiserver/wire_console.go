@@ -11,7 +11,12 @@ import (
 
 func (w *wiring) wireConsole() error {
 	roles := rbac.New(w.registry, w.types)
-	c := &console.Server{Page: w.node.Handler().(*page.Handler), Store: w.registry.Store, Namespaces: w.types.Kind("", "Namespace"), Roles: roles}
+	c := &console.Server{
+		Page:       w.node.Handler().(*page.Handler),
+		Store:      w.registry.Store,
+		Namespaces: w.types.Kind("", "Namespace"),
+		Roles:      roles,
+	}
 	w.routes["ui"] = c.ServeData
 	guard := w.guard
 	w.guard = func(out http.ResponseWriter, r *http.Request, q *kube.Request, next kube.Handler) error {

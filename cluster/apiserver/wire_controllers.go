@@ -16,7 +16,9 @@ func (w *wiring) wireControllers() error {
 	spaces := namespaces.Install(r, w.types.Kind("", "Namespace"))
 	w.defaults = slices.Insert(w.defaults, 0, spaces.CreateDefaults) // the others put objects into them
 	w.controllers["deleted namespaces"] = spaces.EmptyDeleted
-	w.controllers["implied namespaces"] = func(ctx context.Context) error { return spaces.CreateImplied(ctx, store, w.namespacedPrefixes()) }
+	w.controllers["implied namespaces"] = func(ctx context.Context) error {
+		return spaces.CreateImplied(ctx, store, w.namespacedPrefixes())
+	}
 	w.controllers["quotas"] = quota.Install(r, w.types.Kind("", "ResourceQuota"), w.node.Quotas).Count
 
 	r.InTransaction = append(r.InTransaction, garbage.KeepLink)
@@ -25,7 +27,8 @@ func (w *wiring) wireControllers() error {
 	return nil
 }
 
-// namespacedPrefixes returns those of the rows that Go can put into a namespace: the cluster's, and the application's own.
+// namespacedPrefixes returns those of the rows that Go can put into a namespace: the cluster's, and the application's
+// own.
 func (w *wiring) namespacedPrefixes() []string {
 	prefixes := []string{w.node.Sets.Prefix()}
 	for _, k := range w.node.Kinds() {

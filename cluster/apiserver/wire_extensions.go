@@ -23,7 +23,13 @@ func (w *wiring) wireExtensions() error {
 	client := &webhook.Client{DialURL: w.cfg.Network.DialContext, DialService: w.node.Dialer.DialContext}
 	w.closers = append(w.closers, client.Close)
 
-	definitions := &crd.Definitions{Registry: w.registry, Client: client, Rules: engine, Fixed: func() kube.Catalog { return w.types }, Structure: openapi.Structure}
+	definitions := &crd.Definitions{
+		Registry:  w.registry,
+		Client:    client,
+		Rules:     engine,
+		Fixed:     func() kube.Catalog { return w.types },
+		Structure: openapi.Structure,
+	}
 	definitions.Install()
 	w.controllers["definitions"] = definitions.CleanUp
 
@@ -48,7 +54,9 @@ func (w *wiring) wireKinds() error {
 			rows.StatusPrefix = workload.Statuses(w.node.Store).Prefix()
 		}
 		tablekind.Complete(t, rows, w.cfg.Logger)
-		w.controllers["ages of "+rows.Prefix] = func(ctx context.Context) error { return rowview.Stamp(ctx, w.node.Store, rows.Prefix) }
+		w.controllers["ages of "+rows.Prefix] = func(ctx context.Context) error {
+			return rowview.Stamp(ctx, w.node.Store, rows.Prefix)
+		}
 		w.types, prefixes = append(w.types, t), append(prefixes, rows.Prefix)
 	}
 	return errs.Err()

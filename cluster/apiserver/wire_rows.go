@@ -24,7 +24,11 @@ func (w *wiring) wireRows() error {
 	endpoints.Install(w.types.Kind("", "Endpoints").View, w.types.Kind(discoveryv1.GroupName, "EndpointSlice").View)
 	endpoints.FollowSelectors(w.types.Kind("", "Service").View, w.types.Kind("", "Endpoints").View, written)
 	if tracker := w.node.Endpoints; tracker != nil {
-		w.controllers["endpoints"] = endpoints.Config{Store: store, Services: tracker.Watch, Written: written.Prefix}.Copy
+		w.controllers["endpoints"] = endpoints.Config{
+			Store:    store,
+			Services: tracker.Watch,
+			Written:  written.Prefix,
+		}.Copy
 	}
 
 	events := w.types.Kind("", "Event").View

@@ -23,7 +23,12 @@ func (w *wiring) wireStreams() error {
 	}
 	pods := w.types.Kind("", "Pod")
 	s.AddSubresources(pods, w.types.Kind("", "Service"))
-	w.types = append(w.types, metrics.Sources{Store: w.registry.Store, Pods: pods, Nodes: w.types.Kind("", "Node"), Usage: w.node.Usage}.Types()...)
+	w.types = append(w.types, metrics.Sources{
+		Store: w.registry.Store,
+		Pods:  pods,
+		Nodes: w.types.Kind("", "Node"),
+		Usage: w.node.Usage,
+	}.Types()...)
 	return nil
 }
 

@@ -10,7 +10,9 @@ func (w *wiring) wireWorkloads() error {
 	views, err := setview.New(w.types, &w.node.Tables)
 	if err == nil {
 		w.controllers["hidden sets"] = func(ctx context.Context) error { return views.ReportHidden(ctx, w.registry) }
-		w.controllers["labels of claims"] = func(ctx context.Context) error { return views.LabelClaims(ctx, w.node.Store) }
+		w.controllers["labels of claims"] = func(ctx context.Context) error {
+			return views.LabelClaims(ctx, w.node.Store)
+		}
 	}
 	return err
 }

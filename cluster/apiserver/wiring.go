@@ -51,9 +51,10 @@ type wiring struct {
 
 	// Each of these is repeated after a failure.
 	preparations []func(context.Context) error // once on each server, in order, before it is ready
-	defaults     []func(context.Context) error // the same, after those; but the server does not wait for room in the store
-	loops        loops                         // on each server
-	controllers  loops                         // on one server
+	// The same, after those; but the server does not wait for room in the store.
+	defaults    []func(context.Context) error
+	loops       loops // on each server
+	controllers loops // on one server
 
 	closers  []func() // when all else has ended
 	ready    chan struct{}
@@ -63,21 +64,46 @@ type wiring struct {
 }
 
 func newWiring(cfg Config) *wiring {
-	w := &wiring{cfg: cfg, node: cfg.Node, types: builtin.NewCatalog(), controllers: loops{}, ready: make(chan struct{})}
+	w := &wiring{
+		cfg:         cfg,
+		node:        cfg.Node,
+		types:       builtin.NewCatalog(),
+		controllers: loops{},
+		ready:       make(chan struct{}),
+	}
 	w.life, w.cancel = context.WithCancelCause(context.Background())
-	w.registry = &registry.Registry{Store: storage.New(w.node.Store), Catalog: func(context.Context) (kube.Catalog, error) { return w.types, nil }}
-	w.loops = loops{"history": w.registry.Follow, "caches": w.registry.DropIdle, "election": w.leadControllers, "majority": w.followMajority}
+	w.registry = &registry.Registry{
+		Store:   storage.New(w.node.Store),
+		Catalog: func(context.Context) (kube.Catalog, error) { return w.types, nil },
+	}
+	w.loops = loops{
+		"history":  w.registry.Follow,
+		"caches":   w.registry.DropIdle,
+		"election": w.leadControllers,
+		"majority": w.followMajority,
+	}
 	w.inTouch.Store(newPeriod())
 	w.preparations = append(w.preparations, w.registry.Sync)
-	api := &rest.Server{Registry: w.registry, Authorize: func(ctx context.Context, q *kube.Request) error { return w.authorize(ctx, q) }}
-	w.routes = map[string]kube.Handler{"api": api.Serve, "apis": api.Serve, "version": serveVersion, "healthz": serveLiveness, "livez": serveLiveness, "readyz": w.serveReadiness}
+	api := &rest.Server{
+		Registry:  w.registry,
+		Authorize: func(ctx context.Context, q *kube.Request) error { return w.authorize(ctx, q) },
+	}
+	w.routes = map[string]kube.Handler{
+		"api":     api.Serve,
+		"apis":    api.Serve,
+		"version": serveVersion,
+		"healthz": serveLiveness,
+		"livez":   serveLiveness,
+		"readyz":  w.serveReadiness,
+	}
 	return w
 }
 
 // wireParts gives the types their views first, and then adds admission in its order.
 func (w *wiring) wireParts() error {
 	for _, wire := range []func() error{
-		w.openListener, w.wireRows, w.wirePods, w.wireWorkloads, w.wireStreams, w.wireAccess, w.wireControllers, w.wireExtensions, w.wireOpenAPI, w.wireConsole,
+		w.openListener, w.wireRows, w.wirePods, w.wireWorkloads, w.wireStreams, w.wireAccess, w.wireControllers,
+		w.wireExtensions, w.wireOpenAPI, w.wireConsole,
 	} {
 		if err := wire(); err != nil {
 			return err
@@ -150,12 +176,13 @@ func (w *wiring) leadControllers(ctx context.Context) error {
 	if err := w.waitReady(ctx); err != nil {
 		return err
 	}
-	return w.node.Store.Lead(ctx, kube.Prefix+"leader", []byte(w.node.Name()), func(ctx context.Context, _ *raftstore.Held) error {
-		w.leading.Store(true)
-		defer w.leading.Store(false)
-		w.runLoops(ctx, w.controllers)
-		return nil
-	}, raftstore.HoldTTL(timing.For(w.node.Config().Failover).Lease))
+	return w.node.Store.Lead(ctx, kube.Prefix+"leader", []byte(w.node.Name()),
+		func(ctx context.Context, _ *raftstore.Held) error {
+			w.leading.Store(true)
+			defer w.leading.Store(false)
+			w.runLoops(ctx, w.controllers)
+			return nil
+		}, raftstore.HoldTTL(timing.For(w.node.Config().Failover).Lease))
 }
 
 func (w *wiring) waitReady(ctx context.Context) error {

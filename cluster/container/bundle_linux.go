@@ -27,7 +27,8 @@ import (
 
 const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-// bundle is all that a run needs in its directory. The sources of the spec's binds, and its namespaces, may be relative to that.
+// bundle is all that a run needs in its directory. The sources of the spec's binds, and its namespaces, may be relative
+// to that.
 type bundle struct {
 	spec  specs.Spec
 	plan  keeper.Plan
@@ -98,7 +99,9 @@ func (c *containerRun) pull(ctx context.Context) (image.Image, error) {
 		o.Credentials = append(o.Credentials, credentials...)
 	}
 	report := c.progress()
-	slow := time.AfterFunc(time.Second, func() { c.pod.Agent.Waits("pulling " + c.pod.Image + ": the registry has not answered yet") })
+	slow := time.AfterFunc(time.Second, func() {
+		c.pod.Agent.Waits("pulling " + c.pod.Image + ": the registry has not answered yet")
+	})
 	defer slow.Stop()
 	o.Progress = func(p image.Progress) { slow.Stop(); report("pulling %s: %s", c.pod.Image, p) }
 	return c.cfg.Images.Pull(ctx, c.pod.Image, o)
@@ -136,7 +139,8 @@ func (c *containerRun) addProgram(ctx context.Context, b *bundle, img image.Imag
 	}
 	if c.pod.NetNS == "" && !c.pod.HostNetwork {
 		where := c.pod.PodVariables()
-		maps.DeleteFunc(where, func(name, _ string) bool { return strings.HasPrefix(name, "VOLUME_") }) // paths of the machine
+		// Paths of the machine.
+		maps.DeleteFunc(where, func(name, _ string) bool { return strings.HasPrefix(name, "VOLUME_") })
 		maps.Copy(b.baseEnv, where)
 	}
 	b.env, err = c.pod.Environ(b.baseEnv)
@@ -166,7 +170,8 @@ func (c *containerRun) addProgram(ctx context.Context, b *bundle, img image.Imag
 	return nil
 }
 
-// signalNumber reads a STOPSIGNAL as Docker does, since each runtime knows other names. It returns "" for an unknown one.
+// signalNumber reads a STOPSIGNAL as Docker does, since each runtime knows other names. It returns "" for an unknown
+// one.
 func signalNumber(name string) string {
 	const firstRealTime, last = 34, 64 // as glibc has them
 	name = strings.TrimPrefix(strings.ToUpper(name), "SIG")
@@ -196,7 +201,8 @@ func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) er
 	}
 	spec, linux, plan := b.spec, *b.spec.Linux, b.plan
 	plan.Runtime, plan.Flags, plan.Cgroup = program, m.runtimeFlags(program), m.cgroup.Child(ref.ID())
-	spec.Linux, spec.Mounts, linux.Namespaces, linux.CgroupsPath = &linux, slices.Clone(spec.Mounts), slices.Clone(linux.Namespaces), string(plan.Cgroup)
+	spec.Linux, spec.Mounts, linux.Namespaces, linux.CgroupsPath =
+		&linux, slices.Clone(spec.Mounts), slices.Clone(linux.Namespaces), string(plan.Cgroup)
 	for i, mount := range spec.Mounts {
 		if mount.Type == "bind" {
 			spec.Mounts[i].Source = locate(mount.Source)
@@ -217,7 +223,8 @@ func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) er
 		if name == messageFile {
 			mode = 0o666
 		}
-		err = errors.Join(err, os.WriteFile(locate(name), text, mode), os.Chmod(locate(name), mode)) // whatever the umask
+		// Whatever the umask.
+		err = errors.Join(err, os.WriteFile(locate(name), text, mode), os.Chmod(locate(name), mode))
 	}
 	if err = errors.Join(err, os.WriteFile(locate(keeper.SpecFile), data, 0o600)); err != nil {
 		return err

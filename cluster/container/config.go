@@ -13,31 +13,33 @@ import (
 
 // Config configures a [Runtime]. Only Dir is required.
 type Config struct {
-	// Dir belongs to the Runtime, and only its owner may enter it afterwards. It has the containers' writable layers, so it must not lie
-	// on an overlayfs or on NFS. It may be a subdirectory of cluster.Config.Dir, but not that itself. Moving or deleting it kills its containers.
+	// Dir belongs to the Runtime, and only its owner may enter it afterwards. It has the containers' writable layers,
+	// so it must not lie on an overlayfs or on NFS. It may be a subdirectory of cluster.Config.Dir, but not that
+	// itself. Moving or deleting it kills its containers.
 	Dir string
 
-	// Images is the store to pull into, for registries, mirrors and credentials. The caller closes it after the Runtime.
-	// Default: one with the defaults of package image, in Dir.
+	// Images is the store to pull into, for registries, mirrors and credentials. The caller closes it after the
+	// Runtime. Default: one with the defaults of package image, in Dir.
 	Images *image.Store
 
 	// Program is the OCI runtime: a path, or a name in PATH. Default: crun or runc, the first that starts a container.
 	Program string
-	// RuntimeClasses has the program for each workload.Pod.RuntimeClass, such as "gvisor": "runsc". It must take runc's command line.
-	// A pod that names another class does not start. Default: none.
+	// RuntimeClasses has the program for each workload.Pod.RuntimeClass, such as "gvisor": "runsc". It must take runc's
+	// command line. A pod that names another class does not start. Default: none.
 	RuntimeClasses map[string]string
 
-	// Cgroup gets a child for each container and one for the keeper. It is a path from the root of the cgroups, like "/app/pods", and
-	// is made if it is missing. For an ordinary user it must be of version 2, and within a cgroup that is delegated to that user and has
-	// this program. Default: for systemd's NAME.service that of NAME-pods.service if there is such a unit, else "/clusterparts";
-	// for an ordinary user none, so that no limit is enforced.
+	// Cgroup gets a child for each container and one for the keeper. It is a path from the root of the cgroups, like
+	// "/app/pods", and is made if it is missing. For an ordinary user it must be of version 2, and within a cgroup that
+	// is delegated to that user and has this program. Default: for systemd's NAME.service that of NAME-pods.service if
+	// there is such a unit, else "/clusterparts"; for an ordinary user none, so that no limit is enforced.
 	Cgroup string
 
-	// SeccompDir has the profiles that pods name as "Localhost/PATH", in the format of Docker or of the OCI. Default: such pods do not start.
+	// SeccompDir has the profiles that pods name as "Localhost/PATH", in the format of Docker or of the OCI. Default:
+	// such pods do not start.
 	SeccompDir string
 
-	// ServiceLinks gives containers the variables of runner.Running.ServiceLinks, as Kubernetes does, unless their pod has
-	// NoServiceLinks. Default: none, since a variable such as REDIS_PORT means another thing to many programs.
+	// ServiceLinks gives containers the variables of runner.Running.ServiceLinks, as Kubernetes does, unless their pod
+	// has NoServiceLinks. Default: none, since a variable such as REDIS_PORT means another thing to many programs.
 	ServiceLinks bool
 
 	// Logger hears of the keeper, and of what cannot be removed. Nil discards.
@@ -54,7 +56,8 @@ func (c Config) validate() error {
 			errs.Add("RuntimeClasses["+class+"]", "needs a name and a program")
 		}
 	}
-	if c.Cgroup != "" && (!path.IsAbs(c.Cgroup) || path.Clean(c.Cgroup) != c.Cgroup || c.Cgroup == "/" || strings.HasPrefix(c.Cgroup, "/sys/fs/cgroup")) {
+	if c.Cgroup != "" && (!path.IsAbs(c.Cgroup) || path.Clean(c.Cgroup) != c.Cgroup || c.Cgroup == "/" ||
+		strings.HasPrefix(c.Cgroup, "/sys/fs/cgroup")) {
 		errs.Addf("Cgroup", `is %q; must be like "/app/pods", without /sys/fs/cgroup`, c.Cgroup)
 	}
 	return errs.Err()

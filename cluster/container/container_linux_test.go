@@ -47,8 +47,15 @@ func TestPodsOnANode(t *testing.T) {
 			"confined": {script: "grep Seccomp: /proc/self/status; unshare -U true 2>&- || echo refused; ls " + m.Dir + " 2>&- || echo hidden", log: "Seccomp:\t2\nrefused\nhidden\n"},
 			"devices":  {script: "mknod /dev/log c 1 11 2>&- && (: >/dev/log) 2>&- || echo refused", log: "refused\n"},
 			"guards": {
-				pod:    workload.Pod{Security: workload.Security{ReadOnlyRoot: true, NoNewPrivileges: true, DropCapabilities: []string{"ALL"}}},
-				script: "grep -E 'CapBnd|NoNewPrivs' /proc/self/status; touch /x 2>&- || echo read-only", log: "CapBnd:\t0000000000000000\nNoNewPrivs:\t1\nread-only\n",
+				pod: workload.Pod{
+					Security: workload.Security{
+						ReadOnlyRoot:     true,
+						NoNewPrivileges:  true,
+						DropCapabilities: []string{"ALL"},
+					},
+				},
+				script: "grep -E 'CapBnd|NoNewPrivs' /proc/self/status; touch /x 2>&- || echo read-only",
+				log:    "CapBnd:\t0000000000000000\nNoNewPrivs:\t1\nread-only\n",
 			},
 			"user":     {pod: workload.Pod{Security: workload.Security{User: new(1000), FSGroup: new(2000)}}, script: "id -G; echo $HOME", log: "1001 2000\n/home/app\n", skip: !hasUsers()},
 			"non-root": {pod: workload.Pod{Security: workload.Security{NonRoot: true}}, script: "echo ran", says: "cannot start: it asks for runAsNonRoot, but it would run as root"},
@@ -57,21 +64,34 @@ func TestPodsOnANode(t *testing.T) {
 				script: "echo ran", says: "has all capabilities",
 			},
 			"tmpfs": {
-				pod:    workload.Pod{Volumes: memory, Mounts: []workload.Mount{{Volume: "v", Path: "/v"}, {Volume: "v", Path: "/part", SubPath: "a/b", ReadOnly: true}}},
-				script: "echo hi >/v/a/b/f; cat /part/f; touch /part/g 2>&- || echo read-only; head -c 2000000 /dev/zero >/v/big 2>&- || echo full", log: "hi\nread-only\nfull\n",
+				pod: workload.Pod{
+					Volumes: memory,
+					Mounts: []workload.Mount{
+						{Volume: "v", Path: "/v"},
+						{Volume: "v", Path: "/part", SubPath: "a/b", ReadOnly: true},
+					},
+				},
+				script: "echo hi >/v/a/b/f; cat /part/f; touch /part/g 2>&- || echo read-only; head -c 2000000 /dev/zero >/v/big 2>&- || echo full",
+				log:    "hi\nread-only\nfull\n",
 			},
 			"oom":  {pod: workload.Pod{Limits: map[string]int64{"memory": 32 << 20}}, script: "exec dd if=/dev/zero of=/dev/null bs=200M count=1", says: "OOMKilled", skip: !hasLimits()},
 			"pids": {pod: workload.Pod{SharePID: true}, script: "cat /proc/1/comm; (true &); while ps -o stat | grep -q Z; do sleep 0.1; done", log: "pause\n"},
 			"several": {
 				pod: workload.Pod{
-					Volumes: []workload.Volume{{Name: "tmp"}, {Name: "db", Files: []workload.FileSource{{Secret: "db"}}}},
+					Volumes: []workload.Volume{
+						{Name: "tmp"},
+						{Name: "db", Files: []workload.FileSource{{Secret: "db"}}},
+					},
 					Init: []workload.Container{
 						{Name: "init", Image: busybox, Command: []string{"sh", "-c", "echo init >/tmp/f"}, Mounts: []workload.Mount{shared}},
 						{Name: "side", Image: busybox, Command: []string{"sh", "-c", "trap exit TERM; sleep 600 & wait"}, Sidecar: true},
 					},
-					Mounts: []workload.Mount{shared, {Volume: "db", Path: "/db"}}, EnvFrom: []workload.EnvSource{{Secret: "db"}}, Grace: 2 * time.Second,
+					Mounts:  []workload.Mount{shared, {Volume: "db", Path: "/db"}},
+					EnvFrom: []workload.EnvSource{{Secret: "db"}},
+					Grace:   2 * time.Second,
 				},
-				script: "cat /tmp/f /db/PW; echo :$PW; touch /db/x 2>&- || echo read-only", log: "init\nhidden:hidden\nread-only\n",
+				script: "cat /tmp/f /db/PW; echo :$PW; touch /db/x 2>&- || echo read-only",
+				log:    "init\nhidden:hidden\nread-only\n",
 			},
 			"terminal": {pod: workload.Pod{TTY: true, Stdin: true}, script: "tty", log: "/dev/pts/0\r\n"},
 			"missing":  {pod: workload.Pod{Command: []string{"nothing"}}, says: "not found"},
@@ -108,6 +128,9 @@ func TestClaimKeepsItsFiles(t *testing.T) {
 		m.run("reader", "cat /data/db/table; touch /data/db/x 2>&- || echo read-only", p, "rows\nread-only\n")
 		m.remove("reader")
 		m.ok(m.Claims.Delete(m.ctx(), "default/data"))
-		m.await("the end of the claim", func() bool { _, err := m.Claims.Get(m.ctx(), "default/data"); return err != nil })
+		m.await("the end of the claim", func() bool {
+			_, err := m.Claims.Get(m.ctx(), "default/data")
+			return err != nil
+		})
 	})
 }

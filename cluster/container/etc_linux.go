@@ -63,7 +63,9 @@ func (c *containerRun) addEtc(ctx context.Context, b *bundle) {
 	}
 	b.files["hosts"], b.files["resolv.conf"], b.files["hostname"] = hosts, resolver, []byte(c.hostname()+"\n")
 	for _, name := range []string{"hosts", "resolv.conf", "hostname"} {
-		if !slices.ContainsFunc(b.spec.Mounts, func(m specs.Mount) bool { return m.Destination == "/etc/"+name || m.Destination == "/etc" }) {
+		if !slices.ContainsFunc(b.spec.Mounts, func(m specs.Mount) bool {
+			return m.Destination == "/etc/"+name || m.Destination == "/etc"
+		}) {
 			b.bind(name, "/etc/"+name, accessOption(c.pod.Security.ReadOnlyRoot))
 		}
 	}

@@ -97,11 +97,15 @@ func (t *target) exec(ctx context.Context, e runner.Exec) error {
 		return nil
 	}
 	text := env.Hide(strings.TrimSpace(string(head.text)))
-	return &exitError{exit.Code, "", strings.TrimSuffix(e.Command[0]+": "+describeCode(exit.Code)+": "+text[:min(len(text), 512)], ": ")}
+	return &exitError{
+		exit.Code,
+		"",
+		strings.TrimSuffix(e.Command[0]+": "+describeCode(exit.Code)+": "+text[:min(len(text), 512)], ": "),
+	}
 }
 
-// readProcess returns the container's own process, and the variables that it was started with. Those of the pod may be newer: the
-// node's next program reads its Secrets again.
+// readProcess returns the container's own process, and the variables that it was started with. Those of the pod may be
+// newer: the node's next program reads its Secrets again.
 func (t *target) readProcess() (p specs.Process, env runner.Environment, err error) {
 	var spec struct{ Process specs.Process }
 	data, err := os.ReadFile(filepath.Join(t.dir.Run(t.ref), keeper.SpecFile))
@@ -163,8 +167,11 @@ func (t *target) attach(ctx context.Context, e runner.Exec) error {
 	return err
 }
 
-// connect copies the streams of e to and from the process of a call, until that or ctx ends. own says that the call starts the process.
-func (t *target) connect(ctx context.Context, e runner.Exec, own bool, dial func(stdin, stdout, stderr *os.File) (*keeper.Call, error)) (keeper.Exit, error) {
+// connect copies the streams of e to and from the process of a call, until that or ctx ends. own says that the call
+// starts the process.
+func (t *target) connect(
+	ctx context.Context, e runner.Exec, own bool, dial func(stdin, stdout, stderr *os.File) (*keeper.Call, error),
+) (keeper.Exit, error) {
 	var p plumbing
 	defer p.close()
 	var stdin, input, stdout, stderr *os.File
@@ -200,7 +207,9 @@ func (t *target) connect(ctx context.Context, e runner.Exec, own bool, dial func
 	return t.awaitExit(ctx, call, e.Resize)
 }
 
-func (t *target) awaitExit(ctx context.Context, call *keeper.Call, sizes <-chan runner.TerminalSize) (keeper.Exit, error) {
+func (t *target) awaitExit(
+	ctx context.Context, call *keeper.Call, sizes <-chan runner.TerminalSize,
+) (keeper.Exit, error) {
 	var cause error
 	var patience <-chan time.Time
 	for done, detached := ctx.Done(), t.session.Done(); ; {
@@ -253,7 +262,8 @@ func (p *plumbing) pipe(end int) (ours, theirs *os.File) {
 		p.err = os.NewSyscallError("pipe", err)
 		return nil, nil
 	}
-	p.err = errors.Join(p.err, unix.SetNonblock(fds[end], true), unix.Fchmod(fds[0], 0o666)) // any user may open it as /dev/stdout
+	// Any user may open it as /dev/stdout.
+	p.err = errors.Join(p.err, unix.SetNonblock(fds[end], true), unix.Fchmod(fds[0], 0o666))
 	ours, theirs = os.NewFile(uintptr(fds[end]), "pipe"), os.NewFile(uintptr(fds[1-end]), "pipe")
 	p.ours, p.theirs = append(p.ours, ours), append(p.theirs, theirs)
 	return ours, theirs

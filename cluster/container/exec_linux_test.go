@@ -67,7 +67,11 @@ func exitCode(err error) int {
 func TestExec(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.start()
-		m.put("a", idle, workload.Pod{Env: map[string]string{"WORD": "value"}, WorkDir: "/etc", Security: workload.Security{NoNewPrivileges: true}})
+		m.put("a", idle, workload.Pod{
+			Env:      map[string]string{"WORD": "value"},
+			WorkDir:  "/etc",
+			Security: workload.Security{NoNewPrivileges: true},
+		})
 		m.awaitPod("a", isReady)
 		const confinement = "grep -E '^(Cap|Seccomp:|NoNew|Uid|Gid)' /proc/"
 		m.equal("the confinement", m.exec("a", confinement+"self/status"), m.exec("a", confinement+"1/status"))
@@ -75,7 +79,10 @@ func TestExec(t *testing.T) {
 		var stdout, stderr bytes.Buffer
 		input := strings.Repeat("0123456789\x00\n", 200_000)
 		err := m.Exec(m.ctx(), "default/a", cluster.ExecOptions{
-			Command: []string{"sh", "-c", "cat; echo $WORD $(pwd) >/dev/stderr; exit 3"}, Stdin: strings.NewReader(input), Stdout: &stdout, Stderr: &stderr,
+			Command: []string{"sh", "-c", "cat; echo $WORD $(pwd) >/dev/stderr; exit 3"},
+			Stdin:   strings.NewReader(input),
+			Stdout:  &stdout,
+			Stderr:  &stderr,
 		})
 		m.equal("the exit code", exitCode(err), 3)
 		m.equal("whether the output is the input", stdout.String() == input, true)
@@ -107,7 +114,9 @@ func TestExecEndsWithItsProcess(t *testing.T) {
 		m.awaitPod("a", isReady)
 		m.equal("the output", m.exec("a", "sleep 3601 & echo done"), "done\n") // its child keeps the pipes open
 
-		s := m.begin("a", cluster.ExecOptions{Command: []string{"sh", "-c", "(sleep 3602 &); setsid sleep 3603 & sleep 3604"}})
+		s := m.begin("a", cluster.ExecOptions{
+			Command: []string{"sh", "-c", "(sleep 3602 &); setsid sleep 3603 & sleep 3604"},
+		})
 		children := []string{"sleep 3602", "sleep 3603", "sleep 3604"}
 		for _, child := range children {
 			m.awaitProcess(child)
@@ -195,7 +204,10 @@ func TestProbeOutputHidesASecretThatHasChangedSince(t *testing.T) {
 	}
 	set("first-password")
 	m.put("a", idle, workload.Pod{EnvFrom: []workload.EnvSource{{Secret: "db"}}, Readiness: &workload.Probe{
-		Command: []string{"sh", "-c", "[ ! -e /shared/fail ] || { echo refused $PW $(PW); exit 1; }"}, Period: 10 * *interval, Timeout: *patience, Failures: 1,
+		Command:  []string{"sh", "-c", "[ ! -e /shared/fail ] || { echo refused $PW $(PW); exit 1; }"},
+		Period:   10 * *interval,
+		Timeout:  *patience,
+		Failures: 1,
 	}})
 	m.awaitPod("a", isReady)
 	set("second-password")
@@ -203,5 +215,6 @@ func TestProbeOutputHidesASecretThatHasChangedSince(t *testing.T) {
 	m.start()
 	m.awaitExec("a")
 	m.touch("fail")
-	m.equal("the message", m.awaitPod("a", says("refused")).Message, "it is not ready: sh: exit status 1: refused $(PW) $(PW)")
+	m.equal("the message", m.awaitPod("a", says("refused")).Message,
+		"it is not ready: sh: exit status 1: refused $(PW) $(PW)")
 }

@@ -38,9 +38,12 @@ func TestFSGroupShowsProgressAndChangesTheRootLast(t *testing.T) {
 		return count, err == nil && info.Mode()&os.ModeSetgid != 0
 	}
 	ctx, cancel := context.WithCancelCause(t.Context())
-	c := &containerRun{pod: runner.Running{Agent: impatientAgent{cancel: cancel}, VolumeDirs: map[string]string{"data": dir}}}
+	c := &containerRun{
+		pod: runner.Running{Agent: impatientAgent{cancel: cancel}, VolumeDirs: map[string]string{"data": dir}},
+	}
 	c.pod.Security = workload.Security{FSGroup: &group, FSGroupAtRoot: true}
-	if err, want := c.openVolume(ctx, "data"), fmt.Sprintf("giving volume data to group %d: 1000 files so far", group); fmt.Sprint(err) != want {
+	if err, want := c.openVolume(ctx, "data"), fmt.Sprintf("giving volume data to group %d: 1000 files so far",
+		group); fmt.Sprint(err) != want {
 		t.Errorf("the message is %q; want %q", err, want)
 	}
 	if count, root := changed(); count == 0 || count == files || root {

@@ -24,7 +24,8 @@ var busyboxLayer = sync.OnceValue(func() []byte {
 		}
 	}
 	return tarOf(map[string][]byte{
-		"bin/busybox": must(os.ReadFile(program)), "etc/passwd": []byte("root:x:0:0::/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\n"),
+		"bin/busybox": must(os.ReadFile(program)),
+		"etc/passwd":  []byte("root:x:0:0::/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\n"),
 	}, links...)
 })
 
@@ -34,7 +35,8 @@ func configOf(settings string, layers ...[]byte) []byte {
 	for _, layer := range layers {
 		ids = append(ids, digestOf(layer))
 	}
-	return fmt.Appendf(nil, `{"os":"linux","architecture":%q,"config":{%s"Env":["PATH=/bin"]},"rootfs":{"type":"layers","diff_ids":%s}}`,
+	return fmt.Appendf(nil,
+		`{"os":"linux","architecture":%q,"config":{%s"Env":["PATH=/bin"]},"rootfs":{"type":"layers","diff_ids":%s}}`,
 		runtime.GOARCH, settings, must(json.Marshal(ids)))
 }
 
@@ -49,7 +51,8 @@ func archiveOf(name, settings string, layers ...[]byte) []byte {
 		names = append(names, fmt.Sprint(i, ".tar"))
 		files[names[i]] = layer
 	}
-	files["manifest.json"] = fmt.Appendf(nil, `[{"Config":"c.json","RepoTags":[%q],"Layers":%s}]`, name, must(json.Marshal(names)))
+	files["manifest.json"] = fmt.Appendf(nil, `[{"Config":"c.json","RepoTags":[%q],"Layers":%s}]`, name,
+		must(json.Marshal(names)))
 	return tarOf(files)
 }
 

@@ -21,10 +21,22 @@ import (
 func TestContainerReachesNothingOfTheNode(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.start()
-		m.ok(m.Secrets.Put(m.ctx(), "default/db", cluster.Secret{Data: map[string][]byte{"private-secret": []byte("x")}}))
-		volumes := []workload.Volume{{Name: "disk"}, {Name: "memory", Memory: true}, {Name: "secret", Files: []workload.FileSource{{Secret: "db"}}}}
-		mounts := []workload.Mount{{Volume: "disk", Path: "/disk"}, {Volume: "memory", Path: "/memory"}, {Volume: "secret", Path: "/secret"}}
-		m.put("other", "touch /private-root /disk/private-disk /memory/private-memory /dev/shm/private-shm /shared/made"+idle, workload.Pod{Volumes: volumes, Mounts: mounts})
+		m.ok(m.Secrets.Put(m.ctx(), "default/db", cluster.Secret{
+			Data: map[string][]byte{"private-secret": []byte("x")},
+		}))
+		volumes := []workload.Volume{
+			{Name: "disk"},
+			{Name: "memory", Memory: true},
+			{Name: "secret", Files: []workload.FileSource{{Secret: "db"}}},
+		}
+		mounts := []workload.Mount{
+			{Volume: "disk", Path: "/disk"},
+			{Volume: "memory", Path: "/memory"},
+			{Volume: "secret", Path: "/secret"},
+		}
+		m.put("other",
+			"touch /private-root /disk/private-disk /memory/private-memory /dev/shm/private-shm /shared/made"+
+				idle, workload.Pod{Volumes: volumes, Mounts: mounts})
 		m.awaitFile("made")
 		m.awaitPod("other", isReady)
 		const search = `find / -path /proc -prune -o -path /sys -prune -o \( -name 'private-*' -o -name 'keeper*' -o -name pod.json \) -print | grep -v '\.\.' | sort` + "\n"
@@ -42,17 +54,20 @@ func TestContainerReachesNothingOfTheNode(t *testing.T) {
 		// It sees the node's program and the keeper as processes, but not through them.
 		own.HostPID, own.HostNetwork = true, true
 		for _, pid := range []int{m.process.Process.Pid, m.keeper()} {
-			script += fmt.Sprintf("[ -d /proc/%d ] || echo unseen; for path in root%s root%s cwd fd/0 fd/2; do [ ! -e /proc/%[1]d/$path ] || echo $path; done\n", pid, m.Dir+"/node", socket)
+			script += fmt.Sprintf("[ -d /proc/%d ] || echo unseen; for path in root%s root%s cwd fd/0 fd/2; do [ ! -e /proc/%[1]d/$path ] || echo $path; done\n",
+				pid, m.Dir+"/node", socket)
 			script += fmt.Sprintf("! cat /proc/%d/environ 2>&-\n", pid)
 		}
-		m.run("host", script+"tr '\\0' ' ' </proc/"+fmt.Sprint(m.keeper())+"/cmdline", own, "clusterparts-keeper "+m.Runtime.Dir+" ")
+		m.run("host", script+"tr '\\0' ' ' </proc/"+fmt.Sprint(m.keeper())+"/cmdline", own,
+			"clusterparts-keeper "+m.Runtime.Dir+" ")
 
 		// Nor do the machine's other users, and nothing is mounted where it would be removed.
 		for _, dir := range []string{m.Runtime.Dir, m.Dir + "/node/pods/default_other"} {
 			m.equal("the mode of "+dir, must(os.Stat(dir)).Mode().Perm(), os.FileMode(0o700))
 		}
 		for _, pid := range []int{m.process.Process.Pid, m.keeper()} {
-			if mounts := string(must(os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", pid)))); strings.Contains(mounts, m.Dir) {
+			mounts := string(must(os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", pid))))
+			if strings.Contains(mounts, m.Dir) {
 				m.Errorf("process %d has the mounts\n%s", pid, mounts)
 			}
 		}
@@ -69,13 +84,18 @@ func TestEachRunHasACleanRoot(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		var files syscall.Rlimit
 		check(syscall.Getrlimit(unix.RLIMIT_NOFILE, &files))
-		check(syscall.Setrlimit(unix.RLIMIT_NOFILE, &syscall.Rlimit{Cur: 500, Max: files.Max})) // for the node to inherit
+		// For the node to inherit.
+		check(syscall.Setrlimit(unix.RLIMIT_NOFILE, &syscall.Rlimit{Cur: 500, Max: files.Max}))
 		defer syscall.Setrlimit(unix.RLIMIT_NOFILE, &files)
 		m.start()
-		m.run("a", "ls /written 2>&-; grep -c . /etc/passwd; cat /v/kept 2>&- && exit; touch /written; rm /etc/passwd; echo kept >/v/kept; exit 1", workload.Pod{
-			Restart: workload.OnFailure, Volumes: []workload.Volume{{Name: "v", Memory: true}}, Mounts: []workload.Mount{{Volume: "v", Path: "/v"}},
-		}, "2\n2\nkept\n")
-		m.run("b", "ulimit -Sn; ulimit -Hn; grep -c ' / .*overlay.*volatile' /proc/self/mountinfo", workload.Pod{}, fmt.Sprintf("%d\n%[1]d\n1\n", min(files.Max, 1<<20)))
+		m.run("a",
+			"ls /written 2>&-; grep -c . /etc/passwd; cat /v/kept 2>&- && exit; touch /written; rm /etc/passwd; echo kept >/v/kept; exit 1", workload.Pod{
+				Restart: workload.OnFailure,
+				Volumes: []workload.Volume{{Name: "v", Memory: true}},
+				Mounts:  []workload.Mount{{Volume: "v", Path: "/v"}},
+			}, "2\n2\nkept\n")
+		m.run("b", "ulimit -Sn; ulimit -Hn; grep -c ' / .*overlay.*volatile' /proc/self/mountinfo",
+			workload.Pod{}, fmt.Sprintf("%d\n%[1]d\n1\n", min(files.Max, 1<<20)))
 	})
 }
 
@@ -83,16 +103,25 @@ func TestImagesOf128LayersAndWithOddAccounts(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		var layers [][]byte
 		for i := range 127 {
-			layers = append(layers, tarOf(map[string][]byte{fmt.Sprint("layers/", i%126): nil})) // the last is the first again
+			// The last is the first again.
+			layers = append(layers, tarOf(map[string][]byte{fmt.Sprint("layers/", i%126): nil}))
 		}
 		m.load(archiveOf("test.invalid/deep:1", "", layers...))
 		check(os.WriteFile(m.Dir+"/passwd", []byte("outsider:x:0:0::/outside:/bin/sh\n"), 0o644))
-		m.load(archiveOf("test.invalid/link:1", `"User":"outsider",`, tarOf(nil, tar.Header{Name: "etc/passwd", Typeflag: tar.TypeSymlink, Linkname: m.Dir + "/passwd"})))
+		m.load(archiveOf("test.invalid/link:1", `"User":"outsider",`, tarOf(nil, tar.Header{
+			Name:     "etc/passwd",
+			Typeflag: tar.TypeSymlink,
+			Linkname: m.Dir + "/passwd",
+		})))
 		m.load(archiveOf("test.invalid/pipe:1", "", tarOf(nil, tar.Header{Name: "etc/passwd", Typeflag: tar.TypeFifo})))
 		m.load(archiveOf("test.invalid/huge:1", "", tarOf(map[string][]byte{"etc/passwd": make([]byte, 5<<20)})))
 		m.start()
 		m.run("deep", "ls /layers | wc -l", workload.Pod{Image: "test.invalid/deep:1"}, "126\n")
-		for name, want := range map[string]string{"link": "unable to find user outsider", "pipe": "no regular file", "huge": "at most 4 MiB"} {
+		for name, want := range map[string]string{
+			"link": "unable to find user outsider",
+			"pipe": "no regular file",
+			"huge": "at most 4 MiB",
+		} {
 			m.put(name, "true", workload.Pod{Image: "test.invalid/" + name + ":1"})
 			m.awaitPod(name, says(want))
 		}
@@ -130,7 +159,9 @@ func TestOOMKilledComesFromTheCgroup(t *testing.T) {
 func TestLimitsHoldOrAreNamed(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.start()
-		m.put("a", idle, workload.Pod{Limits: map[string]int64{"cpu": 500, "memory": 64 << 20, "pids": 50, "ephemeral-storage": 1 << 30}})
+		m.put("a", idle, workload.Pod{
+			Limits: map[string]int64{"cpu": 500, "memory": 64 << 20, "pids": 50, "ephemeral-storage": 1 << 30},
+		})
 		unenforced := strings.Join(m.awaitPod("a", isReady).Unenforced, " ")
 		if !hasLimits() {
 			m.equal("what is not enforced", unenforced, "limits.cpu limits.ephemeral-storage limits.memory limits.pids")
@@ -142,14 +173,16 @@ func TestLimitsHoldOrAreNamed(t *testing.T) {
 			files = "cpu.max memory.max pids.max"
 		}
 		// Programs such as the JVM size themselves by these files.
-		m.equal("the limits", m.exec("a", "cd /sys/fs/cgroup; echo $(cat "+files+"); for f in "+files+"; do ! (echo 99 >$f) 2>&- || echo wrote $f; done"), "50000 100000 67108864 50\n")
+		m.equal("the limits", m.exec("a", "cd /sys/fs/cgroup; echo $(cat "+files+"); for f in "+files+
+			"; do ! (echo 99 >$f) 2>&- || echo wrote $f; done"), "50000 100000 67108864 50\n")
 	})
 }
 
 func TestUsageComesFromTheCgroup(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.start()
-		m.put("a", "dd if=/dev/zero of=/dev/shm/held bs=1M count=16; touch /shared/holds; while :; do :; done", workload.Pod{Limits: map[string]int64{"cpu": 200}})
+		m.put("a", "dd if=/dev/zero of=/dev/shm/held bs=1M count=16; touch /shared/holds; while :; do :; done",
+			workload.Pod{Limits: map[string]int64{"cpu": 200}})
 		m.awaitFile("holds")
 		m.awaitPod("a", isReady)
 		m.awaitNil(func() error {
@@ -157,7 +190,8 @@ func TestUsageComesFromTheCgroup(t *testing.T) {
 			if !hasLimits() && len(all) == 0 { // an autoscaler must not take it for idle
 				return err
 			}
-			if len(all) != 1 || all[0].Memory < 16<<20 || all[0].Memory > 32<<20 || all[0].CPU < 10 || all[0].CPU > 250 {
+			if len(all) != 1 || all[0].Memory < 16<<20 || all[0].Memory > 32<<20 || all[0].CPU < 10 ||
+				all[0].CPU > 250 {
 				return fmt.Errorf("the usage is %+v (%w)", all, err)
 			}
 			return nil
@@ -184,7 +218,8 @@ func TestGuardsThatCannotHoldRefuse(t *testing.T) {
 		cases["no group 1000001 here"] = workload.Pod{Security: workload.Security{Groups: []int{1_000_001}}}
 		cases["a node that is root"] = workload.Pod{
 			Security: workload.Security{Privileged: true},
-			Volumes:  []workload.Volume{{Name: "v", HostPath: m.shared("")}}, Mounts: []workload.Mount{{Volume: "v", Path: "/v", Propagation: "Bidirectional"}},
+			Volumes:  []workload.Volume{{Name: "v", HostPath: m.shared("")}},
+			Mounts:   []workload.Mount{{Volume: "v", Path: "/v", Propagation: "Bidirectional"}},
 		}
 	}
 	for want, p := range cases {

@@ -54,7 +54,14 @@ func openMachine(life context.Context, cfg Config) (machine, *image.Store, error
 		return nil, nil, err
 	}
 	cfg.RuntimeClasses = maps.Clone(cfg.RuntimeClasses)
-	m := &linuxMachine{cfg: cfg, life: life, dir: keeper.Dir(lock.Name()), lock: lock, cgroup: chooseCgroup(cfg), pods: map[string]*podUse{}}
+	m := &linuxMachine{
+		cfg:    cfg,
+		life:   life,
+		dir:    keeper.Dir(lock.Name()),
+		lock:   lock,
+		cgroup: chooseCgroup(cfg),
+		pods:   map[string]*podUse{},
+	}
 	err = os.MkdirAll(m.dir.Pods(), 0o700)
 	m.ownsImages = cfg.Images == nil
 	if m.ownsImages && err == nil {
@@ -65,7 +72,8 @@ func openMachine(life context.Context, cfg Config) (machine, *image.Store, error
 		return nil, nil, err
 	}
 	if err := m.cgroup.Vacate(); err != nil {
-		cfg.Logger.Warn("the containers' cgroup has processes of its own, so limits cannot be set", "cgroup", m.cgroup, "error", err)
+		cfg.Logger.Warn("the containers' cgroup has processes of its own, so limits cannot be set",
+			"cgroup", m.cgroup, "error", err)
 	}
 	m.keeper = keeper.NewClient(m.dir, lock, m.cgroup.Child("keeper"), cfg.Logger)
 	m.sweeping.Go(m.keepSweeping)
@@ -128,12 +136,17 @@ func (m *linuxMachine) close() (err error) {
 
 func (m *linuxMachine) stats() Stats {
 	return Stats{
-		Running: int(m.running.Load()), Starts: m.starts.Load(), FailedStarts: m.failedStarts.Load(), OOMKills: m.oomKill.Load(),
-		KeeperStarts: m.keeper.Started(), Images: m.cfg.Images.Stats(),
+		Running:      int(m.running.Load()),
+		Starts:       m.starts.Load(),
+		FailedStarts: m.failedStarts.Load(),
+		OOMKills:     m.oomKill.Load(),
+		KeeperStarts: m.keeper.Started(),
+		Images:       m.cfg.Images.Stats(),
 	}
 }
 
-// findPrograms returns the runtimes to try for a class, in their order. It looks each time, so that one can be installed meanwhile.
+// findPrograms returns the runtimes to try for a class, in their order. It looks each time, so that one can be
+// installed meanwhile.
 func (m *linuxMachine) findPrograms(class string) (paths []string, err error) {
 	name, field := m.cfg.Program, "Program"
 	if program, known := m.cfg.RuntimeClasses[class]; known {
@@ -172,7 +185,8 @@ func findProgram(name string) (string, error) {
 	return filepath.Abs(path)
 }
 
-// runtimeFlags tell the two known runtimes to do without cgroups, which each would otherwise decide by signs of its own.
+// runtimeFlags tell the two known runtimes to do without cgroups, which each would otherwise decide by signs of its
+// own.
 func (m *linuxMachine) runtimeFlags(program string) []string {
 	switch name := filepath.Base(program); {
 	case m.cgroup != "":

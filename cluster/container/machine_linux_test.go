@@ -37,8 +37,10 @@ import (
 
 var (
 	patience = flag.Duration("patience", 2*time.Minute, "how long a test waits for what must happen")
-	interval = flag.Duration("interval", 10*time.Millisecond, "how often it looks; an emulated CPU needs more, or has no time for anything else")
-	runtimes = flag.String("runtimes", "", "the OCI runtimes to test on, such as crun,runc; default: crun, and for a few tests runc too")
+	interval = flag.Duration("interval", 10*time.Millisecond,
+		"how often it looks; an emulated CPU needs more, or has no time for anything else")
+	runtimes = flag.String("runtimes", "",
+		"the OCI runtimes to test on, such as crun,runc; default: crun, and for a few tests runc too")
 	podCount = flag.Int("pods", 0, "how many pods TestKilledAtEachStep and TestNoDescriptorIsLeft run; default: a few")
 )
 
@@ -59,8 +61,14 @@ func runNode() {
 	check(json.Unmarshal([]byte(os.Getenv(nodeEnv)), &s))
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	cfg := cluster.Config{
-		Name: "n1", Dir: s.Dir + "/node", Listen: s.Listen, Run: cluster.Processes{}.Run, PodNetwork: cluster.PodNetwork{Mode: s.Mode}, Waive: s.Waive,
-		Failover: 5 * time.Minute, Logger: log,
+		Name:       "n1",
+		Dir:        s.Dir + "/node",
+		Listen:     s.Listen,
+		Run:        cluster.Processes{}.Run,
+		PodNetwork: cluster.PodNetwork{Mode: s.Mode},
+		Waive:      s.Waive,
+		Failover:   5 * time.Minute,
+		Logger:     log,
 		Tune: func(p *cluster.Parts) {
 			p.Pressure, p.Forward = nil, nil
 			if s.LogFileSize > 0 {
@@ -132,9 +140,13 @@ func onRuntimes(t *testing.T, programs string, test func(m *machine)) {
 // newMachine checks at the test's end that nothing is left once the pods are deleted.
 func newMachine(t *testing.T, program string) *machine {
 	need(t, program, "busybox")
-	m := &machine{T: t, nodeSettings: nodeSettings{Dir: must(os.MkdirTemp("", "")), Listen: "127.0.0.1:7000", Mode: cluster.Loopback}}
+	m := &machine{
+		T:            t,
+		nodeSettings: nodeSettings{Dir: must(os.MkdirTemp("", "")), Listen: "127.0.0.1:7000", Mode: cluster.Loopback},
+	}
 	m.Runtime = container.Config{Dir: m.Dir + "/containers", Program: program, Cgroup: os.Getenv(cgroupEnv)}
-	check(errors.Join(os.Chmod(m.Dir, 0o755), os.Mkdir(m.Dir+"/traps", 0o700), os.Mkdir(m.Dir+"/shared", 0o700), os.Chmod(m.Dir+"/shared", 0o777)))
+	check(errors.Join(os.Chmod(m.Dir, 0o755), os.Mkdir(m.Dir+"/traps", 0o700), os.Mkdir(m.Dir+"/shared", 0o700),
+		os.Chmod(m.Dir+"/shared", 0o777)))
 	m.load(archiveOf(busybox, ""))
 	before := takeStock()
 	t.Cleanup(func() {
@@ -163,7 +175,10 @@ func (m *machine) start() {
 	log := must(os.OpenFile(m.Dir+"/node.log", os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600))
 	defer log.Close()
 	cmd, ended := inRole("node"), make(chan struct{})
-	cmd.Env = slices.Concat(cmd.Env, m.env, []string{nodeEnv + "=" + string(must(json.Marshal(m.nodeSettings))), trapsEnv + "=" + m.Dir + "/traps"})
+	cmd.Env = slices.Concat(cmd.Env, m.env, []string{
+		nodeEnv + "=" + string(must(json.Marshal(m.nodeSettings))),
+		trapsEnv + "=" + m.Dir + "/traps",
+	})
 	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr.Credential = log, log, m.user
 	check(cmd.Start())
 	go func() { cmd.Wait(); close(ended) }()
@@ -251,8 +266,8 @@ func (m *machine) ok(_ any, err error) {
 	}
 }
 
-// put runs a script in a pod, which by default has busybox, ends on SIGTERM if it waits, and is not restarted. It has the
-// directory m.shared() as /shared.
+// put runs a script in a pod, which by default has busybox, ends on SIGTERM if it waits, and is not restarted. It has
+// the directory m.shared() as /shared.
 func (m *machine) put(name, script string, p workload.Pod) {
 	m.Helper()
 	m.ok(m.Pods.Put(m.ctx(), "default/"+name, m.complete(script, p)))
@@ -260,7 +275,8 @@ func (m *machine) put(name, script string, p workload.Pod) {
 
 // place is for a node that was started again: its scheduler may wait until the lease of the last leader has ended.
 func (m *machine) place(name string) {
-	m.Pods.Bind(m.ctx(), scheduler.Placement{Pod: scheduler.PodRef{Namespace: "default", Name: name}, Node: "n1"}) // it may be placed already
+	// It may be placed already.
+	m.Pods.Bind(m.ctx(), scheduler.Placement{Pod: scheduler.PodRef{Namespace: "default", Name: name}, Node: "n1"})
 }
 
 func (m *machine) complete(script string, p workload.Pod) workload.Pod {
@@ -283,7 +299,8 @@ const idle = "\nsleep 3600 & wait"
 
 // shell returns the command for a script, which may call "await FILE" to wait for the test's touch.
 func shell(script string) []string {
-	prelude := fmt.Sprintf("trap exit TERM; await() { until [ -e /shared/$1 ]; do sleep %g; done; }\n", 2*interval.Seconds())
+	prelude := fmt.Sprintf("trap exit TERM; await() { until [ -e /shared/$1 ]; do sleep %g; done; }\n",
+		2*interval.Seconds())
 	return []string{"sh", "-c", prelude + strings.ReplaceAll(script, "$(", "$$(")}
 }
 
@@ -362,7 +379,13 @@ func (m *machine) exec(name, script string) string {
 func (m *machine) execIn(name, container, script string) string {
 	m.Helper()
 	var out bytes.Buffer
-	if err := m.Exec(m.ctx(), "default/"+name, cluster.ExecOptions{Container: container, Command: []string{"sh", "-c", script}, Stdout: &out, Stderr: &out}); err != nil {
+	err := m.Exec(m.ctx(), "default/"+name, cluster.ExecOptions{
+		Container: container,
+		Command:   []string{"sh", "-c", script},
+		Stdout:    &out,
+		Stderr:    &out,
+	})
+	if err != nil {
 		m.Fatalf("%s: %v\n%s", script, err, &out)
 	}
 	return out.String()
@@ -403,7 +426,9 @@ func (m *machine) deleteAll() {
 	for _, name := range names {
 		m.awaitGone(name)
 	}
-	m.await("the end of the pods' directories", func() bool { return len(must(filepath.Glob(m.Dir+"/node/pods/*"))) == 0 })
+	m.await("the end of the pods' directories", func() bool {
+		return len(must(filepath.Glob(m.Dir+"/node/pods/*"))) == 0
+	})
 }
 
 func (m *machine) glob(pattern string) []string {
@@ -444,7 +469,8 @@ func takeStock() (s stock) {
 func (m *machine) wantStock(before stock) {
 	m.Helper()
 	m.awaitNil(func() error {
-		if added := slices.DeleteFunc(takeStock(), func(item string) bool { return slices.Contains(before, item) }); len(added) > 0 {
+		added := slices.DeleteFunc(takeStock(), func(item string) bool { return slices.Contains(before, item) })
+		if len(added) > 0 {
 			return fmt.Errorf("left: %q", added)
 		}
 		return nil
@@ -455,7 +481,8 @@ func cgroupDirs() []string {
 	if !hasLimits() {
 		return nil
 	}
-	return append(must(filepath.Glob("/sys/fs/cgroup/*"+os.Getenv(cgroupEnv))), must(filepath.Glob("/sys/fs/cgroup"+os.Getenv(cgroupEnv)))...)
+	return append(must(filepath.Glob("/sys/fs/cgroup/*"+os.Getenv(cgroupEnv))),
+		must(filepath.Glob("/sys/fs/cgroup"+os.Getenv(cgroupEnv)))...)
 }
 
 func destroyCgroups() error { return cgroup.Path(os.Getenv(cgroupEnv)).Destroy() }
@@ -465,7 +492,8 @@ func listProcesses() map[int]string {
 	commands := map[int]string{}
 	for _, file := range must(filepath.Glob("/proc/[0-9]*/cmdline")) {
 		if text, err := os.ReadFile(file); err == nil {
-			commands[atoi(filepath.Base(filepath.Dir(file)))] = strings.TrimSpace(strings.ReplaceAll(string(text), "\x00", " "))
+			commands[atoi(filepath.Base(filepath.Dir(file)))] = strings.TrimSpace(strings.ReplaceAll(string(text),
+				"\x00", " "))
 		}
 	}
 	return commands

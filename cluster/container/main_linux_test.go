@@ -24,7 +24,8 @@ const (
 	roleEnv   = "CLUSTERPARTS_CONTAINER_ROLE"   // "init", "tests" or "node"
 	cgroupEnv = "CLUSTERPARTS_CONTAINER_CGROUP" // the tests' own, if they may have one
 	nodeEnv   = "CLUSTERPARTS_CONTAINER_NODE"   // a nodeSettings
-	trapsEnv  = "CLUSTERPARTS_CONTAINER_TRAPS"  // a directory: who reaches a step that has a file there, removes it and kills the pids in it
+	// A directory: who reaches a step that has a file there, removes it and kills the pids in it.
+	trapsEnv = "CLUSTERPARTS_CONTAINER_TRAPS"
 )
 
 var isolationError error
@@ -64,15 +65,21 @@ func TestMain(m *testing.M) {
 
 func inRole(role string, args ...string) *exec.Cmd {
 	return &exec.Cmd{
-		Path: "/proc/self/exe", Args: append([]string{os.Args[0]}, args...), Env: append(os.Environ(), roleEnv+"="+role),
-		Stdout: os.Stdout, Stderr: os.Stderr, SysProcAttr: &syscall.SysProcAttr{},
+		Path:        "/proc/self/exe",
+		Args:        append([]string{os.Args[0]}, args...),
+		Env:         append(os.Environ(), roleEnv+"="+role),
+		Stdout:      os.Stdout,
+		Stderr:      os.Stderr,
+		SysProcAttr: &syscall.SysProcAttr{},
 	}
 }
 
 // isolated returns the command that runs the tests in new namespaces.
 func isolated(args ...string) *exec.Cmd {
 	cmd := inRole("init", args...)
-	cmd.SysProcAttr.Cloneflags, cmd.SysProcAttr.Unshareflags, cmd.SysProcAttr.Pdeathsig = unix.CLONE_NEWPID, unix.CLONE_NEWNS|unix.CLONE_NEWNET, unix.SIGKILL
+	cmd.SysProcAttr.Cloneflags = unix.CLONE_NEWPID
+	cmd.SysProcAttr.Unshareflags = unix.CLONE_NEWNS | unix.CLONE_NEWNET
+	cmd.SysProcAttr.Pdeathsig = unix.SIGKILL
 	if !cgroup.Unified() {
 		cmd.SysProcAttr.Unshareflags |= unix.CLONE_NEWCGROUP
 	}
@@ -82,16 +89,17 @@ func isolated(args ...string) *exec.Cmd {
 	return cmd
 }
 
-// runInit is the first process of the tests' machine. Like a real one it reaps orphans: a PID namespace does not end while one of its
-// processes is a zombie.
+// runInit is the first process of the tests' machine. Like a real one it reaps orphans: a PID namespace does not end
+// while one of its processes is a zombie.
 func runInit() (code int) {
 	check(errors.Join(netns.Loopback(), unix.Mount("proc", "/proc", "proc", 0, ""), mountOwnCgroups()))
 	check(unix.Mount("tmpfs", "/dev/shm", "tmpfs", 0, ""))
 	dir := must(os.MkdirTemp("", "container"))
 	defer os.RemoveAll(dir)
 	defer unix.Unmount(dir, unix.MNT_DETACH)
-	check(unix.Mount("tmpfs", dir, "tmpfs", 0, ""))     // the temporary directory may lie on an overlayfs
-	if unix.Setxattr(dir, "user.test", nil, 0) != nil { // an ordinary user's overlays need that, and tmpfs has it from Linux 6.6
+	check(unix.Mount("tmpfs", dir, "tmpfs", 0, "")) // the temporary directory may lie on an overlayfs
+	if unix.Setxattr(dir, "user.test", nil, 0) != nil {
+		// An ordinary user's overlays need that, and tmpfs has it from Linux 6.6.
 		check(errors.Join(unix.Unmount(dir, 0), os.Chmod(dir, 0o1777)))
 	}
 	cmd := inRole("tests", os.Args[1:]...)
@@ -108,8 +116,8 @@ func runInit() (code int) {
 	}
 }
 
-// mountOwnCgroups puts the tests' cgroups of version 1 within those that they were started in. It leaves out the version 2 of a
-// hybrid machine, which crun refuses.
+// mountOwnCgroups puts the tests' cgroups of version 1 within those that they were started in. It leaves out the
+// version 2 of a hybrid machine, which crun refuses.
 func mountOwnCgroups() (err error) {
 	if cgroup.Unified() || userns.Current().Nested {
 		return nil

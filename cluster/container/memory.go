@@ -13,7 +13,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 )
 
-// keeperFile, in the node's directory of a pod, names the keeper under which its init containers have filled its memory volumes.
+// keeperFile, in the node's directory of a pod, names the keeper under which its init containers have filled its memory
+// volumes.
 const keeperFile = "containers.keeper"
 
 var errMemoryLost = errors.New("the pod's memory volumes were lost with the keeper, so its init containers run again")
@@ -21,15 +22,20 @@ var errMemoryLost = errors.New("the pod's memory volumes were lost with the keep
 // initRepeater is the Agent of a node.
 type initRepeater interface{ RepeatInit() }
 
-// checkMemory is called before a keeper starts a container of the pod. It returns errMemoryLost if the container would miss what an
-// init container has left in a memory volume. The file changes only when that one starts again, so no crash can hide the loss.
+// checkMemory is called before a keeper starts a container of the pod. It returns errMemoryLost if the container would
+// miss what an init container has left in a memory volume. The file changes only when that one starts again, so no
+// crash can hide the loss.
 func checkMemory(pod runner.Running, container, keeperID string) error {
-	filler := slices.IndexFunc(pod.Init, func(c workload.Container) bool { return !c.Sidecar && mountsMemory(c, pod.Pod.Volumes) })
+	filler := slices.IndexFunc(pod.Init, func(c workload.Container) bool {
+		return !c.Sidecar && mountsMemory(c, pod.Pod.Volumes)
+	})
 	if _, repeats := pod.Agent.(initRepeater); filler < 0 || !repeats {
 		return nil
 	}
 	file := filepath.Join(pod.PodStateDir, keeperFile)
-	switch own := slices.IndexFunc(pod.AllContainers(), func(c workload.Container) bool { return c.Name == container }); {
+	switch own := slices.IndexFunc(pod.AllContainers(), func(c workload.Container) bool {
+		return c.Name == container
+	}); {
 	case own < filler:
 		return nil
 	case own == filler:

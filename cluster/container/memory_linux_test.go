@@ -15,7 +15,10 @@ func TestInitContainersRefillMemoryAfterTheKeepersDeath(t *testing.T) {
 		m.start()
 		mounts := []workload.Mount{{Volume: "memory", Path: "/m"}}
 		m.put("a", "cat /m/made; exec sleep 3601", workload.Pod{
-			Restart: workload.Always, Grace: time.Millisecond, Volumes: []workload.Volume{{Name: "memory", Memory: true}}, Mounts: mounts,
+			Restart: workload.Always,
+			Grace:   time.Millisecond,
+			Volumes: []workload.Volume{{Name: "memory", Memory: true}},
+			Mounts:  mounts,
 			Init: []workload.Container{
 				{Name: "side", Image: busybox, Command: shell(idle), Mounts: mounts, Sidecar: true},
 				{Name: "init", Image: busybox, Command: shell("echo made | tee -a /m/made"), Mounts: mounts},
@@ -26,7 +29,8 @@ func TestInitContainersRefillMemoryAfterTheKeepersDeath(t *testing.T) {
 			m.awaitLog("a", strings.Repeat("made\n", ofMain))
 			m.awaitPod("a", func(s workload.PodStatus) bool { return s.Ready && s.Restarts == ofMain-1 })
 			m.awaitExec("a")
-			m.equal("the init container's log", m.logWith("a", cluster.LogOptions{Container: "init"}), strings.Repeat("made\n", ofInit))
+			m.equal("the init container's log",
+				m.logWith("a", cluster.LogOptions{Container: "init"}), strings.Repeat("made\n", ofInit))
 		}
 		expectRuns(1, 1)
 

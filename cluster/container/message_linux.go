@@ -15,13 +15,15 @@ import (
 // messageFile, in the directory of a run, is what the container has at workload.Pod.TerminationMessagePath.
 const messageFile = "termination-log"
 
-// addMessageFile leaves the machine's directories and read-only volumes alone, since the runtime would have to make a file there.
+// addMessageFile leaves the machine's directories and read-only volumes alone, since the runtime would have to make a
+// file there.
 func (c *containerRun) addMessageFile(b *bundle) {
 	at := path.Join("/", cmp.Or(c.pod.TerminationMessagePath, "/dev/termination-log"))
 	isInTheWay := func(m workload.Mount) bool {
 		v, _ := c.pod.Volume(m.Volume)
 		dir := path.Join("/", m.Path)
-		return at == dir || strings.HasPrefix(at, dir+"/") && (m.ReadOnly || v.HostPath != "" || v.Claim != "" || len(v.Files) > 0)
+		return at == dir || strings.HasPrefix(at, dir+"/") &&
+			(m.ReadOnly || v.HostPath != "" || v.Claim != "" || len(v.Files) > 0)
 	}
 	if !slices.ContainsFunc(c.pod.Mounts, isInTheWay) {
 		b.files[messageFile] = nil

@@ -12,7 +12,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// makeMountPoints makes those that lie in a volume of ConfigMaps or Secrets. The runtime cannot: it has mounted that read-only by then.
+// makeMountPoints makes those that lie in a volume of ConfigMaps or Secrets. The runtime cannot: it has mounted that
+// read-only by then.
 func (c *containerRun) makeMountPoints() error {
 	for i, inner := range c.pod.Mounts {
 		outer, below := enclosingMount(c.pod.Mounts, inner.Path)
@@ -31,7 +32,8 @@ func (c *containerRun) makeMountPoints() error {
 // enclosingMount returns the deepest mount above a path, and the rest of the path. That is "" if there is none.
 func enclosingMount(mounts []workload.Mount, inner string) (outer workload.Mount, below string) {
 	for _, m := range mounts {
-		if rest, isBelow := strings.CutPrefix(path.Join("/", inner), path.Join("/", m.Path)+"/"); isBelow && (below == "" || len(rest) < len(below)) {
+		rest, isBelow := strings.CutPrefix(path.Join("/", inner), path.Join("/", m.Path)+"/")
+		if isBelow && (below == "" || len(rest) < len(below)) {
 			outer, below = m, rest
 		}
 	}

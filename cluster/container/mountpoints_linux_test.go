@@ -12,16 +12,22 @@ func TestMountsWithinAConfigMap(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		configure := func(text string) {
-			m.ok(m.ConfigMaps.Put(m.ctx(), "default/etc", cluster.ConfigMap{Data: map[string]string{"conf": text + "\n"}}))
+			m.ok(m.ConfigMaps.Put(m.ctx(), "default/etc", cluster.ConfigMap{
+				Data: map[string]string{"conf": text + "\n"},
+			}))
 		}
 		configure("first")
 		m.ok(m.Secrets.Put(m.ctx(), "default/tls", cluster.Secret{Data: map[string][]byte{"key": []byte("key\n")}}))
 		m.put("a", idle, workload.Pod{
 			Volumes: []workload.Volume{
-				{Name: "etc", Files: []workload.FileSource{{ConfigMap: "etc"}}}, {Name: "tls", Files: []workload.FileSource{{Secret: "tls"}}}, {Name: "work"},
+				{Name: "etc", Files: []workload.FileSource{{ConfigMap: "etc"}}},
+				{Name: "tls", Files: []workload.FileSource{{Secret: "tls"}}},
+				{Name: "work"},
 			},
 			Mounts: []workload.Mount{
-				{Volume: "work", Path: "/etc/x/certs/work"}, {Volume: "tls", Path: "/etc/x/certs"}, {Volume: "etc", Path: "/etc/x/"},
+				{Volume: "work", Path: "/etc/x/certs/work"},
+				{Volume: "tls", Path: "/etc/x/certs"},
+				{Volume: "etc", Path: "/etc/x/"},
 				{Volume: "tls", Path: "/etc/x/deep/er/key", SubPath: "key"},
 			},
 		})

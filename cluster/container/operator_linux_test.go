@@ -54,7 +54,10 @@ func TestProcessesRunOnWhenTheNodeGetsTheAddon(t *testing.T) {
 	m.start()
 	// A container has the file at another path than a process.
 	script := func(rest string) []string {
-		return shell(fmt.Sprintf("if [ -d %s ]; then echo process; else echo container; fi; await() { until [ -e %[1]s/$1 ]; do sleep 0.02; done; }; %s", m.shared(""), rest))
+		return shell(
+			fmt.Sprintf("if [ -d %s ]; then echo process; else echo container; fi; await() { until [ -e %[1]s/$1 ]; do sleep 0.02; done; }; %s",
+				m.shared(""), rest),
+		)
 	}
 	for name, p := range map[string]workload.Pod{
 		"server": {Command: script("await crash"), Restart: workload.Always},
@@ -148,7 +151,10 @@ func TestPodsStartAgainAfterAPowerCut(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		for i, name := range []string{"whole", "damaged"} {
-			m.put(name, fmt.Sprint("echo ran; sleep 360", i, " & wait"), workload.Pod{Restart: workload.Always, SharePID: true})
+			m.put(name, fmt.Sprint("echo ran; sleep 360", i, " & wait"), workload.Pod{
+				Restart:  workload.Always,
+				SharePID: true,
+			})
 			m.awaitPod(name, isReady)
 			m.awaitLog(name, "ran\n")
 		}
@@ -157,7 +163,9 @@ func TestPodsStartAgainAfterAPowerCut(t *testing.T) {
 		for pid := findProcess("/pause"); pid != 0; pid = findProcess("/pause") {
 			m.kill(pid)
 		}
-		m.await("the end of the containers", func() bool { return findProcess("sleep 3600")+findProcess("sleep 3601") == 0 })
+		m.await("the end of the containers", func() bool {
+			return findProcess("sleep 3600")+findProcess("sleep 3601") == 0
+		})
 		for _, plan := range m.glob("pods/*/*/plan.json") {
 			changeJSON(plan, "boot", "an earlier one")
 		}
@@ -211,7 +219,8 @@ func TestLinesHaveTheirTimesWithoutTheNodesProgram(t *testing.T) {
 	text := m.logWith("a", cluster.LogOptions{Timestamps: true})
 	words := strings.Fields(text)
 	for i := range 3 {
-		if at := must(time.Parse(time.RFC3339Nano, words[2*i])); at.Before(between[i]) || at.After(between[i+1]) || atoi(words[2*i+1]) != i+1 {
+		at := must(time.Parse(time.RFC3339Nano, words[2*i]))
+		if at.Before(between[i]) || at.After(between[i+1]) || atoi(words[2*i+1]) != i+1 {
 			t.Errorf("line %d was written between %v and %v:\n%s", i+1, between[i], between[i+1], text)
 		}
 	}

@@ -18,8 +18,9 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 )
 
-// The containers of a pod with SharePID join the PID namespace of one more, whose process only reaps orphans. They can see and perhaps
-// trace that process, so it cannot be the keeper or this program, which have the machine's files. It is a few instructions instead.
+// The containers of a pod with SharePID join the PID namespace of one more, whose process only reaps orphans. They can
+// see and perhaps trace that process, so it cannot be the keeper or this program, which have the machine's files. It is
+// a few instructions instead.
 const pauseName = "pause"
 
 // joinPIDs starts the pod's first process unless that runs.
@@ -41,7 +42,10 @@ func (c *containerRun) joinPIDs(ctx context.Context, b *bundle) error {
 		return fmt.Errorf("starting the first process of the pod: %w", err)
 	}
 	b.plan.PIDsOf = pauseName // not its pid: it may end before the start, as after the keeper's death
-	b.spec.Linux.Namespaces = append(b.spec.Linux.Namespaces, specs.LinuxNamespace{Type: specs.PIDNamespace, Path: keeper.MountsDir + "/pid"})
+	b.spec.Linux.Namespaces = append(b.spec.Linux.Namespaces, specs.LinuxNamespace{
+		Type: specs.PIDNamespace,
+		Path: keeper.MountsDir + "/pid",
+	})
 	return nil
 }
 
@@ -73,10 +77,23 @@ func (c *containerRun) startPause(ctx context.Context, ref keeper.Ref, program s
 		plan: keeper.Plan{Hostname: c.ownHostname(), Layers: []string{layer}, UserXattrs: userns.Current().Nested},
 		spec: specs.Spec{
 			Version: specVersion, Root: &specs.Root{Path: keeper.RootDir, Readonly: true},
-			Process: &specs.Process{Args: []string{"/" + pauseName}, Env: []string{"HOME=/"}, Cwd: "/", Capabilities: &specs.LinuxCapabilities{}, NoNewPrivileges: true},
-			Mounts:  []specs.Mount{{Type: "proc", Source: "proc", Destination: "/proc", Options: []string{"ro"}}, {Type: "tmpfs", Source: "tmpfs", Destination: "/dev", Options: []string{"mode=755", "size=64k"}}},
+			Process: &specs.Process{
+				Args:            []string{"/" + pauseName},
+				Env:             []string{"HOME=/"},
+				Cwd:             "/",
+				Capabilities:    &specs.LinuxCapabilities{},
+				NoNewPrivileges: true,
+			},
+			Mounts: []specs.Mount{
+				{Type: "proc", Source: "proc", Destination: "/proc", Options: []string{"ro"}},
+				{Type: "tmpfs", Source: "tmpfs", Destination: "/dev", Options: []string{"mode=755", "size=64k"}},
+			},
 			Linux: &specs.Linux{MaskedPaths: strings.Fields(maskedPaths), Namespaces: []specs.LinuxNamespace{
-				{Type: specs.MountNamespace}, {Type: specs.PIDNamespace}, {Type: specs.NetworkNamespace}, {Type: specs.IPCNamespace}, {Type: specs.UTSNamespace},
+				{Type: specs.MountNamespace},
+				{Type: specs.PIDNamespace},
+				{Type: specs.NetworkNamespace},
+				{Type: specs.IPCNamespace},
+				{Type: specs.UTSNamespace},
 			}},
 		},
 	}
@@ -99,7 +116,8 @@ func (c *containerRun) startPause(ctx context.Context, ref keeper.Ref, program s
 	return firstEvent(ctx)(c.keeper.Start(ctx, ref, 0, keeper.Log{}, nil, nil))
 }
 
-// pauseProgram returns an executable that ignores SIGCHLD, so that the kernel reaps its children, and then sleeps for ever.
+// pauseProgram returns an executable that ignores SIGCHLD, so that the kernel reaps its children, and then sleeps for
+// ever.
 func pauseProgram(arch string) ([]byte, error) {
 	const base, headers = 0x400000, 64 + 56
 	action := make([]byte, 32) // a struct sigaction, just before the code
@@ -142,10 +160,25 @@ func pauseProgram(arch string) ([]byte, error) {
 		elf.Prog64
 	}{
 		elf.Header64{
-			Ident: [16]byte{0x7f, 'E', 'L', 'F', byte(elf.ELFCLASS64), byte(elf.ELFDATA2LSB), byte(elf.EV_CURRENT)}, Type: uint16(elf.ET_EXEC),
-			Machine: uint16(machine), Version: uint32(elf.EV_CURRENT), Entry: uint64(base + headers + len(action)), Phoff: 64, Ehsize: 64, Phentsize: 56, Phnum: 1,
+			Ident:     [16]byte{0x7f, 'E', 'L', 'F', byte(elf.ELFCLASS64), byte(elf.ELFDATA2LSB), byte(elf.EV_CURRENT)},
+			Type:      uint16(elf.ET_EXEC),
+			Machine:   uint16(machine),
+			Version:   uint32(elf.EV_CURRENT),
+			Entry:     uint64(base + headers + len(action)),
+			Phoff:     64,
+			Ehsize:    64,
+			Phentsize: 56,
+			Phnum:     1,
 		},
-		elf.Prog64{Type: uint32(elf.PT_LOAD), Flags: uint32(elf.PF_R | elf.PF_X), Vaddr: base, Paddr: base, Filesz: size, Memsz: size, Align: 0x10000},
+		elf.Prog64{
+			Type:   uint32(elf.PT_LOAD),
+			Flags:  uint32(elf.PF_R | elf.PF_X),
+			Vaddr:  base,
+			Paddr:  base,
+			Filesz: size,
+			Memsz:  size,
+			Align:  0x10000,
+		},
 	})
 	return slices.Concat(head, action, code), err
 }

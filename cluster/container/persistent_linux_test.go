@@ -12,7 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// startWithOwnMounts starts the node's program as systemd does with PrivateTmp, so that the keeper does not see what it mounts.
+// startWithOwnMounts starts the node's program as systemd does with PrivateTmp, so that the keeper does not see what it
+// mounts.
 func (m *machine) startWithOwnMounts() {
 	check(overlay.OnThread(func() error {
 		check(errors.Join(unix.Unshare(unix.CLONE_NEWNS), unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, "")))
@@ -31,7 +32,8 @@ func userOfClaim(claim string) workload.Pod {
 func TestClaimOfAnEnforcedSize(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		need(m.T, "mkfs.ext4")
-		m.require(!userns.Current().Nested && unix.Access("/dev/loop-control", unix.W_OK) == nil, "root and loop devices")
+		m.require(!userns.Current().Nested && unix.Access("/dev/loop-control", unix.W_OK) == nil,
+			"root and loop devices")
 		m.start()
 		m.put("bystander", idle, workload.Pod{})
 		m.awaitPod("bystander", isReady)
@@ -41,7 +43,9 @@ func TestClaimOfAnEnforcedSize(t *testing.T) {
 		m.startWithOwnMounts()
 
 		m.ok(m.Claims.Put(m.ctx(), "default/data", workload.Claim{Class: workload.SizedClass, Size: 16 << 20}))
-		m.put("writer", "echo rows >/db/table; stat -c '%u %g' /all/a/b/table; head -c 20000000 /dev/zero 2>&- >/db/big || echo full; rm /db/big; touch /shared/written"+idle, userOfClaim("data"))
+		m.put("writer",
+			"echo rows >/db/table; stat -c '%u %g' /all/a/b/table; head -c 20000000 /dev/zero 2>&- >/db/big || echo full; rm /db/big; touch /shared/written"+
+				idle, userOfClaim("data"))
 		m.awaitFile("written")
 		m.awaitLog("writer", "1000 2000\nfull\n")
 		m.equal("the keeper", m.keeper(), keeper)
@@ -78,11 +82,16 @@ func TestVolumeThatADriverMountsLater(t *testing.T) {
 		m.put("bystander", idle, workload.Pod{})
 		m.awaitPod("bystander", isReady)
 		provide := func(name string) {
-			m.ok(m.PersistentVolumes.Put(m.ctx(), name, workload.PersistentVolume{Size: 1 << 20, Path: m.Dir + "/" + name, Claim: "default/" + name}))
+			m.ok(m.PersistentVolumes.Put(m.ctx(), name, workload.PersistentVolume{
+				Size:  1 << 20,
+				Path:  m.Dir + "/" + name,
+				Claim: "default/" + name,
+			}))
 			m.ok(m.Claims.Put(m.ctx(), "default/"+name, workload.Claim{}))
 		}
 		for name, flags := range map[string]uintptr{"disk": 0, "read-only": unix.MS_RDONLY} {
-			check(errors.Join(os.Mkdir(m.Dir+"/"+name, 0o755), unix.Mount("tmpfs", m.Dir+"/"+name, "tmpfs", flags, "mode=2775,gid=2000")))
+			check(errors.Join(os.Mkdir(m.Dir+"/"+name, 0o755),
+				unix.Mount("tmpfs", m.Dir+"/"+name, "tmpfs", flags, "mode=2775,gid=2000")))
 			defer unix.Unmount(m.Dir+"/"+name, unix.MNT_DETACH)
 			provide(name)
 		}
@@ -94,7 +103,10 @@ func TestVolumeThatADriverMountsLater(t *testing.T) {
 
 		check(os.WriteFile(m.Dir+"/file", []byte("text\n"), 0o644))
 		provide("file")
-		reader := workload.Pod{Claims: []string{"read-only", "file"}, Mounts: []workload.Mount{{Volume: "read-only", Path: "/v"}, {Volume: "file", Path: "/f"}}}
+		reader := workload.Pod{
+			Claims: []string{"read-only", "file"},
+			Mounts: []workload.Mount{{Volume: "read-only", Path: "/v"}, {Volume: "file", Path: "/f"}},
+		}
 		m.run("reader", "touch /v/x 2>&- || echo read-only; cat /f; stat -c %a /f", reader, "read-only\ntext\n644\n")
 	})
 }
@@ -105,7 +117,11 @@ func TestFSGroupLeavesAPathAlone(t *testing.T) {
 		m.start()
 		for _, name := range []string{"used", "empty"} {
 			check(os.Mkdir(m.Dir+"/"+name, 0o700))
-			m.ok(m.PersistentVolumes.Put(m.ctx(), name, workload.PersistentVolume{Size: 1 << 20, Path: m.Dir + "/" + name, Claim: "default/" + name}))
+			m.ok(m.PersistentVolumes.Put(m.ctx(), name, workload.PersistentVolume{
+				Size:  1 << 20,
+				Path:  m.Dir + "/" + name,
+				Claim: "default/" + name,
+			}))
 			m.ok(m.Claims.Put(m.ctx(), "default/"+name, workload.Claim{}))
 		}
 		check(os.WriteFile(m.Dir+"/used/key", nil, 0o600))
@@ -114,7 +130,9 @@ func TestFSGroupLeavesAPathAlone(t *testing.T) {
 			Security: workload.Security{FSGroup: new(2000)}, Claims: []string{"used", "empty", "own"},
 			Volumes: []workload.Volume{{Name: "keys", Claim: "used"}},
 			Mounts: []workload.Mount{
-				{Volume: "keys", Path: "/used"}, {Volume: "empty", Path: "/empty", Propagation: "HostToContainer"}, {Volume: "own", Path: "/own"},
+				{Volume: "keys", Path: "/used"},
+				{Volume: "empty", Path: "/empty", Propagation: "HostToContainer"},
+				{Volume: "own", Path: "/own"},
 			},
 		}, "0 700\n0 600\n0 700\n2000 2777\n")
 	})

@@ -18,8 +18,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
 
-// A pod has a directory with the keeper, and a lease on its images, from its first start until the node lets go of it. The link
-// ownerLink there leads to ownerFile in the node's directory of the pod, which has the pod's ID for as long.
+// A pod has a directory with the keeper, and a lease on its images, from its first start until the node lets go of it.
+// The link ownerLink there leads to ownerFile in the node's directory of the pod, which has the pod's ID for as long.
 const (
 	ownerLink = "owner"
 	ownerFile = "containers.id"
@@ -88,7 +88,8 @@ func (m *linuxMachine) registerPod(id string, r runner.Running) error {
 	}
 	link := filepath.Join(m.dir.Pod(id), ownerLink)
 	// Its volumes are open to any user of a container, and so must be out of reach of the machine's.
-	err = errors.Join(os.Chmod(r.PodStateDir, 0o700), atomicfile.Write(owner, []byte(id)), os.MkdirAll(m.dir.Pod(id), 0o700), os.RemoveAll(link))
+	err = errors.Join(os.Chmod(r.PodStateDir, 0o700), atomicfile.Write(owner, []byte(id)),
+		os.MkdirAll(m.dir.Pod(id), 0o700), os.RemoveAll(link))
 	if err != nil {
 		return err
 	}
@@ -127,7 +128,8 @@ func (m *linuxMachine) removePod(ctx context.Context, id string) error {
 	return rmtree.Remove(m.dir.Pod(id))
 }
 
-// keepSweeping removes the pods whose directory a node has removed without a word: one without the addon, or one that was wiped.
+// keepSweeping removes the pods whose directory a node has removed without a word: one without the addon, or one that
+// was wiped.
 func (m *linuxMachine) keepSweeping() {
 	for more := true; more; more = retry.Sleep(m.life, sweepInterval) {
 		m.sweep()
@@ -153,7 +155,8 @@ func (m *linuxMachine) sweep() {
 				return m.removePod(ctx, id)
 			})
 			if err != nil {
-				m.cfg.Logger.Warn("the containers of a pod that is gone are not removed", "dir", m.dir.Pod(id), "error", err)
+				m.cfg.Logger.Warn("the containers of a pod that is gone are not removed",
+					"dir", m.dir.Pod(id), "error", err)
 			}
 		}
 		done()

@@ -17,7 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// origin is a registry with one image under all names, for the user ann. It holds back the second half of the layer until open is closed.
+// origin is a registry with one image under all names, for the user ann. It holds back the second half of the layer
+// until open is closed.
 type origin struct {
 	host    string
 	open    chan struct{}
@@ -27,9 +28,17 @@ type origin struct {
 func newOrigin(t *testing.T) *origin {
 	layer := append(bytes.Clone(busyboxLayer()), make([]byte, 1024)...) // another than the machine has
 	config := configOf(`"Entrypoint":["echo","from"],"Cmd":["the image"],`, layer)
-	manifest := fmt.Appendf(nil, `{"schemaVersion":2,"config":{"mediaType":"application/vnd.oci.image.config.v1+json","digest":%q,"size":%d},`+
-		`"layers":[{"mediaType":"application/vnd.oci.image.layer.v1.tar","digest":%q,"size":%d}]}`, digestOf(config), len(config), digestOf(layer), len(layer))
-	files := map[string][]byte{"1": manifest, digestOf(manifest): manifest, digestOf(config): config, digestOf(layer): layer}
+	manifest := fmt.Appendf(nil,
+		`{"schemaVersion":2,"config":{"mediaType":"application/vnd.oci.image.config.v1+json","digest":%q,"size":%d},`+
+			`"layers":[{"mediaType":"application/vnd.oci.image.layer.v1.tar","digest":%q,"size":%d}]}`,
+		digestOf(config),
+		len(config), digestOf(layer), len(layer))
+	files := map[string][]byte{
+		"1":                manifest,
+		digestOf(manifest): manifest,
+		digestOf(config):   config,
+		digestOf(layer):    layer,
+	}
 	o := &origin{open: make(chan struct{})}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		data := files[path.Base(r.URL.Path)]
@@ -97,8 +106,14 @@ func TestDeletionCancelsPullsAndHooks(t *testing.T) {
 		o := newOrigin(m.T)
 		m.start()
 		m.put("pulls", "", workload.Pod{Image: o.host + "/app:1", PullSecrets: m.logIn(o), Grace: time.Hour})
-		m.put("starts", idle, workload.Pod{PostStart: &workload.Hook{Command: []string{"sleep", "3601"}}, Grace: time.Hour})
-		m.put("stops", idle, workload.Pod{PreStop: &workload.Hook{Command: []string{"sleep", "3602"}}, Grace: time.Second})
+		m.put("starts", idle, workload.Pod{
+			PostStart: &workload.Hook{Command: []string{"sleep", "3601"}},
+			Grace:     time.Hour,
+		})
+		m.put("stops", idle, workload.Pod{
+			PreStop: &workload.Hook{Command: []string{"sleep", "3602"}},
+			Grace:   time.Second,
+		})
 		m.await("the pull", func() bool { return o.waiting.Load() > 0 })
 		m.awaitProcess("sleep 3601")
 		m.awaitPod("stops", isReady)

@@ -15,8 +15,13 @@ func TestInitContainersRunAgainAfterAReboot(t *testing.T) {
 	m.start()
 	mounts := []workload.Mount{{Volume: "memory", Path: "/m"}}
 	m.put("a", "cat /m/made; exec sleep 3601", workload.Pod{
-		Restart: workload.Always, Grace: time.Millisecond, Volumes: []workload.Volume{{Name: "memory", Memory: true}}, Mounts: mounts,
-		Init: []workload.Container{{Name: "init", Image: busybox, Command: shell("echo made | tee -a /m/made"), Mounts: mounts}},
+		Restart: workload.Always,
+		Grace:   time.Millisecond,
+		Volumes: []workload.Volume{{Name: "memory", Memory: true}},
+		Mounts:  mounts,
+		Init: []workload.Container{
+			{Name: "init", Image: busybox, Command: shell("echo made | tee -a /m/made"), Mounts: mounts},
+		},
 	})
 	m.awaitLog("a", "made\n")
 	m.awaitProcess("sleep 3601")

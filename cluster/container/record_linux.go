@@ -18,8 +18,9 @@ import (
 
 const recordFile = "container.json" // in Running.StateDir
 
-// record is how the next node process finds a container. It is written before the start, and stays after the end, because the node
-// process may die before it has noted that. It is not synced: a crash of the machine ends the container too.
+// record is how the next node process finds a container. It is written before the start, and stays after the end,
+// because the node process may die before it has noted that. It is not synced: a crash of the machine ends the
+// container too.
 type record struct {
 	Version  int               `json:"version"`
 	Ref      keeper.Ref        `json:"ref"`
@@ -45,7 +46,8 @@ func readRecord(dir string) (r record, found bool, err error) {
 		return record{}, false, err
 	}
 	if err = json.Unmarshal(data, &r); r.Version > keeper.Version {
-		return record{}, false, fmt.Errorf("%s in %s has format version %d, and this program reads %d: %w", recordFile, dir, r.Version, keeper.Version, raftstore.ErrVersion)
+		return record{}, false, fmt.Errorf("%s in %s has format version %d, and this program reads %d: %w",
+			recordFile, dir, r.Version, keeper.Version, raftstore.ErrVersion)
 	}
 	return r, err == nil && r.Ref.Pod != "" && r.Ref.Run != "", nil
 }
@@ -73,11 +75,18 @@ func errorOf(exit keeper.Exit, memoryLimit int64) error {
 	case exit.Code == 0:
 		return nil
 	case exit.OOMKilled && memoryLimit > 0:
-		return &exitError{exit.Code, "OOMKilled", fmt.Sprintf("OOMKilled: it ran out of memory, with a limit of %d bytes", memoryLimit)}
+		return &exitError{
+			exit.Code,
+			"OOMKilled",
+			fmt.Sprintf("OOMKilled: it ran out of memory, with a limit of %d bytes", memoryLimit),
+		}
 	case exit.OOMKilled:
 		return &exitError{exit.Code, "OOMKilled", "OOMKilled: its machine ran out of memory"}
 	case exit.Lost:
-		return &exitError{exit.Code, "ContainerStatusUnknown", "it has ended, and its exit status is lost because the keeper had died"}
+		return &exitError{
+			exit.Code, "ContainerStatusUnknown",
+			"it has ended, and its exit status is lost because the keeper had died",
+		}
 	}
 	return &exitError{exit.Code, "", describeCode(exit.Code) + "; Node.Logs has its output"}
 }

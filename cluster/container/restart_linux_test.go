@@ -24,7 +24,8 @@ import (
 func TestContainersOutliveTheNodesProgram(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.start()
-		m.put("stays", "echo before; await dead; echo meanwhile; touch /shared/said; await back; echo after"+idle, workload.Pod{})
+		m.put("stays", "echo before; await dead; echo meanwhile; touch /shared/said; await back; echo after"+idle,
+			workload.Pod{})
 		m.put("ends", "echo once; sleep 3601 & await dead; exit 7", workload.Pod{})
 		m.put("single", "sleep 3602 & wait", workload.Pod{AtMostOne: true})
 		m.awaitPod("stays", isReady)
@@ -37,7 +38,9 @@ func TestContainersOutliveTheNodesProgram(t *testing.T) {
 		m.stop(unix.SIGKILL)
 		m.touch("dead")
 		m.awaitFile("said")
-		m.await("the end of two containers", func() bool { return findProcess("sleep 3601")+findProcess("sleep 3602") == 0 })
+		m.await("the end of two containers", func() bool {
+			return findProcess("sleep 3601")+findProcess("sleep 3602") == 0
+		})
 
 		m.start()
 		m.touch("back")
@@ -54,7 +57,8 @@ func TestKeepersDeath(t *testing.T) {
 		m.put("stays", "echo before; await dead; echo meanwhile; touch /shared/said"+idle, workload.Pod{})
 		m.put("lost", "await end; exit 7", workload.Pod{})
 		m.put("pair", "ls /shared/ran 2>&- || { touch /shared/ran; await end; exit; }"+idle, workload.Pod{
-			Restart: workload.Always, Containers: []workload.Container{{Name: "side", Image: busybox, Command: shell(idle)}},
+			Restart:    workload.Always,
+			Containers: []workload.Container{{Name: "side", Image: busybox, Command: shell(idle)}},
 		})
 		for _, name := range []string{"stays", "lost", "pair"} {
 			m.awaitPod(name, isReady)
@@ -74,9 +78,11 @@ func TestKeepersDeath(t *testing.T) {
 		m.equal("the end", fmt.Sprint(exit.Code, " ", exit.Reason), "137 ContainerStatusUnknown")
 		m.equal("the restarts", m.awaitPod("stays", isReady).Restarts, 0)
 
-		// A container that is restarted cannot join the namespaces of the dead keeper, so the other follows it into new ones.
+		// A container that is restarted cannot join the namespaces of the dead keeper, so the other follows it into new
+		// ones.
 		m.awaitPod("pair", func(s workload.PodStatus) bool { return s.Ready && s.Restarts == 2 })
-		m.equal("the IPC namespace", m.execIn("pair", "side", "readlink /proc/self/ns/ipc"), m.exec("pair", "readlink /proc/self/ns/ipc"))
+		m.equal("the IPC namespace",
+			m.execIn("pair", "side", "readlink /proc/self/ns/ipc"), m.exec("pair", "readlink /proc/self/ns/ipc"))
 	})
 }
 
@@ -90,15 +96,16 @@ func TestKeeperLeavesTheNodesCgroup(t *testing.T) {
 	node := string(must(os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", m.process.Process.Pid))))
 	for _, pid := range []int{m.keeper(), m.awaitProcess("sleep 3600")} {
 		for line := range strings.Lines(string(must(os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))))) {
-			if bySystemd := strings.Contains(line, "name=systemd") || cgroup.Unified(); bySystemd && strings.Contains(node, line) {
+			bySystemd := strings.Contains(line, "name=systemd") || cgroup.Unified()
+			if bySystemd && strings.Contains(node, line) {
 				t.Errorf("process %d is in the node's cgroup %s", pid, line)
 			}
 		}
 	}
 }
 
-// The pid of a container that has ended without a keeper may be another process's by the time that one looks. After a reboot even the
-// time of its start may be the same.
+// The pid of a container that has ended without a keeper may be another process's by the time that one looks. After a
+// reboot even the time of its start may be the same.
 func TestReusedPIDIsLeftAlone(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.start()
@@ -121,7 +128,8 @@ func TestReusedPIDIsLeftAlone(t *testing.T) {
 		for _, file := range m.glob("pods/*/*/process.json") {
 			changeJSON(file, "pid", stranger.Process.Pid)
 			if filepath.Dir(file) != first {
-				changeJSON(file, "start", strings.Fields(string(must(os.ReadFile(fmt.Sprintf("/proc/%d/stat", stranger.Process.Pid)))))[21])
+				changeJSON(file, "start",
+					strings.Fields(string(must(os.ReadFile(fmt.Sprintf("/proc/%d/stat", stranger.Process.Pid)))))[21])
 				changeJSON(filepath.Dir(file)+"/plan.json", "boot", "an earlier one")
 			}
 		}
@@ -159,8 +167,11 @@ func TestRecordOfALaterVersionIsRefused(t *testing.T) {
 
 // The steps that keeper.AfterStep hears of, in their order.
 var (
-	startSteps = []string{"node registered", "node pulled", "node recorded", "node planned", "node called", "created", "recorded", "started", "node running"}
-	stopSteps  = []string{"ended", "node ended", "node concluded", "destroyed", "released", "node released"}
+	startSteps = []string{
+		"node registered", "node pulled", "node recorded", "node planned", "node called", "created", "recorded",
+		"started", "node running",
+	}
+	stopSteps = []string{"ended", "node ended", "node concluded", "destroyed", "released", "node released"}
 )
 
 // trap is where a pod's life is interrupted, and who dies there.
@@ -190,9 +201,11 @@ func TestKilledAtEachStep(t *testing.T) {
 		m.awaitPod("witness", isReady)
 		m.awaitProcess("sleep 3600")
 		for i := range count {
-			m.passThrough(fmt.Sprint("p", i), traps[(i*stride+2)%len(traps)], pidModes[(i%len(traps)+i/len(traps))%len(pidModes)])
+			m.passThrough(fmt.Sprint("p", i), traps[(i*stride+2)%len(traps)],
+				pidModes[(i%len(traps)+i/len(traps))%len(pidModes)])
 		}
-		m.passThrough("late", trap{step: "node planned", victim: "keeper"}, "pod") // the next keeper ends the pod's first process
+		// The next keeper ends the pod's first process.
+		m.passThrough("late", trap{step: "node planned", victim: "keeper"}, "pod")
 		m.awaitLog("witness", "once\n")
 	})
 }
@@ -224,7 +237,12 @@ func (m *machine) passThrough(name string, at trap, pids string) {
 	if at.stops {
 		script = "echo ran >>/shared/" + name + "; sleep 3601 & wait"
 	}
-	p := m.complete(script, workload.Pod{SharePID: pids == "pod", HostPID: pids == "host", Volumes: []workload.Volume{{Name: "v", Memory: true}}, Mounts: []workload.Mount{{Volume: "v", Path: "/v"}}})
+	p := m.complete(script, workload.Pod{
+		SharePID: pids == "pod",
+		HostPID:  pids == "host",
+		Volumes:  []workload.Volume{{Name: "v", Memory: true}},
+		Mounts:   []workload.Mount{{Volume: "v", Path: "/v"}},
+	})
 	m.awaitExec("witness")
 	victims := map[string]string{"node": fmt.Sprint(m.process.Process.Pid), "keeper": fmt.Sprint(m.keeper())}
 	victims["both"] = victims["node"] + " " + victims["keeper"]
@@ -236,7 +254,10 @@ func (m *machine) passThrough(name string, at trap, pids string) {
 		case err != nil:
 			return err
 		case s.Node == "": // the scheduler waits until the lease of a killed leader has ended
-			_, err = m.Pods.Bind(ctx, scheduler.Placement{Pod: scheduler.PodRef{Namespace: "default", Name: name}, Node: "n1"})
+			_, err = m.Pods.Bind(ctx, scheduler.Placement{
+				Pod:  scheduler.PodRef{Namespace: "default", Name: name},
+				Node: "n1",
+			})
 			return errors.Join(errors.New("the pod has no node"), err)
 		case at.stops && s.Ready && findProcess("sleep 3601") != 0:
 		case !row.Value.Finished():
@@ -279,9 +300,20 @@ func TestNoDescriptorIsLeft(t *testing.T) {
 		m.start()
 		cycle := func(i int) {
 			name := fmt.Sprint("p", i)
-			m.put(name, idle, workload.Pod{TTY: i%2 == 0, Stdin: true, SharePID: i%3 == 0, HostPID: i%3 == 1, Volumes: []workload.Volume{{Name: "v", Memory: true}}, Mounts: []workload.Mount{{Volume: "v", Path: "/v"}}})
+			m.put(name, idle, workload.Pod{
+				TTY:      i%2 == 0,
+				Stdin:    true,
+				SharePID: i%3 == 0,
+				HostPID:  i%3 == 1,
+				Volumes:  []workload.Volume{{Name: "v", Memory: true}},
+				Mounts:   []workload.Mount{{Volume: "v", Path: "/v"}},
+			})
 			m.awaitPod(name, isReady)
-			m.ok(nil, m.Exec(m.ctx(), "default/"+name, cluster.ExecOptions{Command: []string{"true"}, TTY: i%2 == 1, Stdin: strings.NewReader("")}))
+			m.ok(nil, m.Exec(m.ctx(), "default/"+name, cluster.ExecOptions{
+				Command: []string{"true"},
+				TTY:     i%2 == 1,
+				Stdin:   strings.NewReader(""),
+			}))
 			m.awaitProcess("sleep 3600")
 			m.deleteAll()
 		}

@@ -69,8 +69,8 @@ func (m *linuxMachine) reach(step string) {
 	}
 }
 
-// resume deals with what an earlier call has left. It does not ask Running.Resumed: a pod with AtMostOne is told to stop once before
-// its node has a lease, and its exit status must survive that.
+// resume deals with what an earlier call has left. It does not ask Running.Resumed: a pod with AtMostOne is told to
+// stop once before its node has a lease, and its exit status must survive that.
 func (c *containerRun) resume(ctx context.Context) (err error) {
 	var found bool
 	c.record, found, err = readRecord(c.pod.StateDir)
@@ -173,7 +173,8 @@ func (c *containerRun) conclude(o outcome) error {
 	case o.Exit == nil:
 		return errAgain
 	case o.Exit.Expired && !o.stopped:
-		c.pod.Logger.Warn("a container was killed by its watchdog, because the node process was stalled or dead", "pod", c.pod.Key())
+		c.pod.Logger.Warn("a container was killed by its watchdog, because the node process was stalled or dead",
+			"pod", c.pod.Key())
 		return errAgain
 	case o.Exit.OOMKilled:
 		c.oomKill.Add(1)
@@ -268,7 +269,8 @@ func (c *containerRun) follow(ctx context.Context, call *keeper.Call, o *outcome
 		case <-c.life.Done():
 		}
 		switch {
-		case detaches(ctx, c.pod): // even if it has just ended: the node would not record that any more, and the next node process will
+		case detaches(ctx, c.pod):
+			// Even if it has just ended: the node would not record that any more, and the next node process will.
 			return runner.ErrDetached
 		case c.life.Err() != nil:
 			return context.Cause(c.life)

@@ -23,11 +23,13 @@ var ErrNoMain = errors.New("container: call container.Main() first of all in mai
 // afterMain is nil before Main, and then has why containers cannot run, if so.
 var afterMain atomic.Pointer[error]
 
-// Main must be the first call in the program's main function, before flags are parsed or anything is opened. The keeper is this program
-// started again, and there Main does not return. So the program's package initialisers also run in the keeper.
+// Main must be the first call in the program's main function, before flags are parsed or anything is opened. The keeper
+// is this program started again, and there Main does not return. So the program's package initialisers also run in the
+// keeper.
 //
-// For an ordinary user, Main starts the program again as the root of a user namespace, with that user's IDs from /etc/subuid if
-// newuidmap is installed. It returns there. The first process passes signals on, and ends as the second does.
+// For an ordinary user, Main starts the program again as the root of a user namespace, with that user's IDs from
+// /etc/subuid if newuidmap is installed. It returns there. The first process passes signals on, and ends as the second
+// does.
 func Main() {
 	if afterMain.Load() == nil {
 		afterMain.Store(new(enterMain()))
@@ -66,11 +68,12 @@ type Stats struct {
 	Images       image.Stats
 }
 
-// Open prepares a directory, and finds the containers that an earlier Runtime has left there. It needs no OCI runtime yet: without
-// one, a pod's status says what to install.
+// Open prepares a directory, and finds the containers that an earlier Runtime has left there. It needs no OCI runtime
+// yet: without one, a pod's status says what to install.
 //
-// Errors: *clusterparts.FieldError, ErrNoMain, those of image.Open; image.ErrLocked if another Runtime has Dir; os.ErrPermission for
-// an ordinary user who may not make a user namespace; errors.ErrUnsupported on other systems than Linux.
+// Errors: *clusterparts.FieldError, ErrNoMain, those of image.Open; image.ErrLocked if another Runtime has Dir;
+// os.ErrPermission for an ordinary user who may not make a user namespace; errors.ErrUnsupported on other systems than
+// Linux.
 func Open(cfg Config) (*Runtime, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
@@ -104,26 +107,38 @@ func Open(cfg Config) (*Runtime, error) {
 
 // Addon returns what makes a node run its pods with an Image here. Close the node first, and the Runtime then.
 func (rt *Runtime) Addon() cluster.Addon {
-	return cluster.Addon{Name: "containers", RunImage: rt.Run, Open: func(node *cluster.Node) (cluster.Attachment, error) {
-		if nodes, err := os.Stat(node.Config().Dir); err == nil && os.SameFile(nodes, rt.dir) { // each would remove the other's pods
-			return cluster.Attachment{}, &clusterparts.FieldError{Object: "container.Config", Path: "Dir", Reason: "is the node's; use a directory within that"}
-		}
-		release := func(ctx context.Context, p workload.Pod) error {
-			if p.Image == "" {
-				return nil
+	return cluster.Addon{
+		Name:     "containers",
+		RunImage: rt.Run,
+		Open: func(node *cluster.Node) (cluster.Attachment, error) {
+			if nodes, err := os.Stat(node.Config().Dir); err == nil && os.SameFile(nodes, rt.dir) {
+				// Each would remove the other's pods.
+				return cluster.Attachment{}, &clusterparts.FieldError{
+					Object: "container.Config",
+					Path:   "Dir",
+					Reason: "is the node's; use a directory within that",
+				}
 			}
-			return rt.whileOpen(func() error { return rt.machine.releasePod(ctx, p) })
-		}
-		return cluster.Attachment{Steps: []runner.Step{{Name: "containers", Undo: release}}, Stats: func() any { return rt.Stats() }}, rt.Err()
-	}}
+			release := func(ctx context.Context, p workload.Pod) error {
+				if p.Image == "" {
+					return nil
+				}
+				return rt.whileOpen(func() error { return rt.machine.releasePod(ctx, p) })
+			}
+			return cluster.Attachment{
+				Steps: []runner.Step{{Name: "containers", Undo: release}},
+				Stats: func() any { return rt.Stats() },
+			}, rt.Err()
+		},
+	}
 }
 
-// Run is the runner that [Runtime.Addon] gives to a node. Call it from a runner of your own to choose or change pods first. What
-// the containers of a pod have shared is then freed some seconds after the pod's directory.
+// Run is the runner that [Runtime.Addon] gives to a node. Call it from a runner of your own to choose or change pods
+// first. What the containers of a pod have shared is then freed some seconds after the pod's directory.
 //
-// The error of a container that fails has the methods ExitCode() int and ExitReason() string. The reason is "OOMKilled", "StartError"
-// (with 128), "ContainerStatusUnknown" (with 137, if its keeper had died) or empty. A container whose image, volumes or runtime are
-// missing has not failed: it waits, and its status says for what.
+// The error of a container that fails has the methods ExitCode() int and ExitReason() string. The reason is
+// "OOMKilled", "StartError" (with 128), "ContainerStatusUnknown" (with 137, if its keeper had died) or empty. A
+// container whose image, volumes or runtime are missing has not failed: it waits, and its status says for what.
 func (rt *Runtime) Run(ctx context.Context, r runner.Running) error {
 	if r.Agent == nil {
 		return &clusterparts.FieldError{Object: "container.Runtime", Path: "Running", Reason: "must come from a node"}
@@ -133,7 +148,8 @@ func (rt *Runtime) Run(ctx context.Context, r runner.Running) error {
 		if !lost || ctx.Err() != nil {
 			return err
 		}
-		r.Logger.Warn("a pod's memory volumes were lost with the keeper, and its init containers run again", "pod", r.Key())
+		r.Logger.Warn("a pod's memory volumes were lost with the keeper, and its init containers run again",
+			"pod", r.Key())
 		r.Agent.(initRepeater).RepeatInit() // with another Agent nothing counts as lost
 	}
 }

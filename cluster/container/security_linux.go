@@ -29,7 +29,8 @@ const (
 // declareGuards tells the node what will hold. Whether the user is root is known only with the image.
 func (c *containerRun) declareGuards(nonRoot bool) error {
 	guards := []string{
-		workload.GuardUser, workload.GuardGroup, workload.GuardNoNewPrivileges, workload.GuardReadOnlyRoot, workload.GuardReadOnlyClaims,
+		workload.GuardUser, workload.GuardGroup, workload.GuardNoNewPrivileges, workload.GuardReadOnlyRoot,
+		workload.GuardReadOnlyClaims,
 	}
 	obstacles := map[string]string{}
 	judge := func(guard string, holds bool, otherwise string) {
@@ -39,7 +40,8 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 		}
 	}
 	_, hasClass := c.cfg.RuntimeClasses[c.pod.RuntimeClass]
-	judge(workload.GuardRuntimeClass, hasClass, fmt.Sprintf("container.Config.RuntimeClasses has no %q", c.pod.RuntimeClass))
+	judge(workload.GuardRuntimeClass, hasClass, fmt.Sprintf("container.Config.RuntimeClasses has no %q",
+		c.pod.RuntimeClass))
 	judge(workload.GuardNonRoot, nonRoot, "it would run as root; give it another user, with runAsUser or in its image")
 	judge(workload.GuardCapabilities, !c.pod.Security.Privileged, "a privileged container has all capabilities")
 	judge(workload.GuardSysctls, c.refuseSysctls() == "", c.refuseSysctls())
@@ -48,7 +50,8 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 	} else if c.pod.Security.Seccomp == "" && slices.Contains(c.pod.Security.Other, workload.GuardSeccomp) {
 		judge(workload.GuardSeccomp, false, "its profile is of an unknown kind")
 	} else {
-		judge(workload.GuardSeccomp, c.cfg.SeccompDir != "" || !strings.HasPrefix(c.pod.Security.Seccomp, "Localhost/"), "container.Config.SeccompDir is not set")
+		judge(workload.GuardSeccomp, c.cfg.SeccompDir != "" || !strings.HasPrefix(c.pod.Security.Seccomp, "Localhost/"),
+			"container.Config.SeccompDir is not set")
 	}
 	err := c.pod.Agent.Enforces(guards, c.cgroup.Controllers())
 	if refusal, ok := errors.AsType[*runner.GuardError](err); ok {
@@ -57,7 +60,8 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 	return err
 }
 
-// guardRefusal says what stands in the way of each guard. A GuardError's own text blames the node, also where the pod is at fault.
+// guardRefusal says what stands in the way of each guard. A GuardError's own text blames the node, also where the pod
+// is at fault.
 type guardRefusal struct {
 	cause     *runner.GuardError
 	obstacles map[string]string // by guard; none for those that this runner never enforces
@@ -88,11 +92,13 @@ func (c *containerRun) confine(b *bundle) (err error) {
 	if err != nil {
 		return err
 	}
-	b.spec.Process.Capabilities = &specs.LinuxCapabilities{Bounding: kept, Effective: kept, Permitted: kept} // only root keeps them past exec
+	// Only root keeps them past exec.
+	b.spec.Process.Capabilities = &specs.LinuxCapabilities{Bounding: kept, Effective: kept, Permitted: kept}
 	b.spec.Process.NoNewPrivileges, b.spec.Root.Readonly = s.NoNewPrivileges, s.ReadOnlyRoot
 	c.addSysctls(linux)
 	if !userns.Current().Nested { // there, no device can be made, and the user's own rights decide
-		linux.Resources.Devices = []specs.LinuxDeviceCgroup{{Allow: s.Privileged, Access: "rwm"}} // the runtime adds null and the like
+		// The runtime adds null and the like.
+		linux.Resources.Devices = []specs.LinuxDeviceCgroup{{Allow: s.Privileged, Access: "rwm"}}
 	}
 	if s.Privileged {
 		if !slices.ContainsFunc(c.pod.Mounts, func(m workload.Mount) bool { return filepath.Clean(m.Path) == "/dev" }) {
@@ -100,7 +106,8 @@ func (c *containerRun) confine(b *bundle) (err error) {
 		}
 		return nil
 	}
-	linux.MaskedPaths, linux.ReadonlyPaths = append(linux.MaskedPaths, strings.Fields(maskedPaths)...), strings.Fields(readOnlyPaths)
+	linux.MaskedPaths = append(linux.MaskedPaths, strings.Fields(maskedPaths)...)
+	linux.ReadonlyPaths = strings.Fields(readOnlyPaths)
 	linux.Seccomp, err = c.loadSeccomp(&b.spec)
 	return err
 }
@@ -119,8 +126,10 @@ func (c *containerRun) keptCapabilities() (names []string, err error) {
 	case s.Privileged:
 		kept = capability.All
 	case c.pod.NetNS != "" || c.pod.HostNetwork:
-	case (added & kept).Has(unix.CAP_NET_ADMIN): // it takes the network for its own, as the init container of a service mesh does
-		return nil, c.fieldError("security.addCapabilities", "has NET_ADMIN, which would change the machine's network; that needs hostNetwork, or a node in Namespaces mode")
+	case (added & kept).Has(unix.CAP_NET_ADMIN):
+		// It takes the network for its own, as the init container of a service mesh does.
+		return nil, c.fieldError("security.addCapabilities",
+			"has NET_ADMIN, which would change the machine's network; that needs hostNetwork, or a node in Namespaces mode")
 	default: // nor is it to read the machine's traffic
 		kept &^= (1<<unix.CAP_NET_ADMIN | 1<<unix.CAP_NET_RAW) &^ added
 	}
@@ -131,7 +140,8 @@ func (c *containerRun) keptCapabilities() (names []string, err error) {
 		if held, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, uintptr(number), 0, 0, 0); held == 1 {
 			names = append(names, "CAP_"+name)
 		} else if added.Has(number) {
-			c.pod.Agent.WarnOnce("capability "+name, "containers do not get a capability that the node lacks", "capability", name, "pod", c.pod.Key())
+			c.pod.Agent.WarnOnce("capability "+name, "containers do not get a capability that the node lacks",
+				"capability", name, "pod", c.pod.Key())
 		}
 	}
 	return names, nil
@@ -147,7 +157,8 @@ func (c *containerRun) loadSeccomp(spec *specs.Spec) (*specs.LinuxSeccomp, error
 	case choice == "" || choice == "RuntimeDefault" || isLocal && c.cfg.SeccompDir == "": // the node waives the last
 		return seccomp.GetDefaultProfile(spec)
 	case !isLocal || !filepath.IsLocal(name):
-		return nil, c.fieldError("security.seccomp", `is %q; must be "RuntimeDefault", "Unconfined", or "Localhost/" and a relative path`, choice)
+		return nil, c.fieldError("security.seccomp",
+			`is %q; must be "RuntimeDefault", "Unconfined", or "Localhost/" and a relative path`, choice)
 	}
 	text, err := os.ReadFile(filepath.Join(c.cfg.SeccompDir, name))
 	if err != nil {
@@ -171,7 +182,8 @@ func listDevices() (devices []specs.LinuxDevice) {
 		case err != nil: // it has gone, or is closed to this user
 		case path == "/dev/pts" || path == "/dev/shm" || path == "/dev/mqueue":
 			return fs.SkipDir
-		case entry.Type()&fs.ModeDevice != 0 && path != "/dev/console" && path != "/dev/ptmx" && unix.Lstat(path, &stat) == nil:
+		case entry.Type()&fs.ModeDevice != 0 && path != "/dev/console" && path != "/dev/ptmx" &&
+			unix.Lstat(path, &stat) == nil:
 			number := uint64(stat.Rdev) //nolint:unconvert // its type varies
 			device := specs.LinuxDevice{
 				Path: path, Type: "b", Major: int64(unix.Major(number)), Minor: int64(unix.Minor(number)),

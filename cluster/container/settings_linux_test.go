@@ -14,7 +14,10 @@ func TestSettingsOfImages(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		const both = `"Entrypoint":["echo","entry"],"Cmd":["cmd"],`
 		readOnly := workload.Security{ReadOnlyRoot: true}
-		files := tarOf(map[string][]byte{"data/seed": []byte("seed\n"), "etc/group": []byte("staff:x:50:app\nweb:x:33:\n")},
+		files := tarOf(map[string][]byte{
+			"data/seed": []byte("seed\n"),
+			"etc/group": []byte("staff:x:50:app\nweb:x:33:\n"),
+		},
 			tar.Header{Name: "var/link", Typeflag: tar.TypeSymlink, Linkname: "/data"})
 		cases := map[string]struct {
 			settings    string
@@ -32,19 +35,29 @@ func TestSettingsOfImages(t *testing.T) {
 			"number":  {settings: `"User":"4321",`, pod: workload.Pod{Security: workload.Security{NonRoot: true}}, script: "id -u; id -g", log: "4321\n0\n", skip: !hasUsers()},
 			"workdir": {settings: `"WorkingDir":"/not/there",`, pod: workload.Pod{Security: readOnly}, script: "pwd", log: "/not/there\n"},
 			"volume": {
-				settings: `"Volumes":{"/var/link":{},"new/dir":{},"/":{}},`, layer: files, pod: workload.Pod{Security: readOnly},
-				script: "cat /data/seed; touch /data/a /new/dir/a; touch /a 2>&- || echo read-only", log: "seed\nread-only\n",
+				settings: `"Volumes":{"/var/link":{},"new/dir":{},"/":{}},`,
+				layer:    files,
+				pod:      workload.Pod{Security: readOnly},
+				script:   "cat /data/seed; touch /data/a /new/dir/a; touch /a 2>&- || echo read-only",
+				log:      "seed\nread-only\n",
 			},
 			"volume-in-volume": {
 				settings: `"Volumes":{"/v/inner":{},"/var/link":{}},`, layer: files,
 				pod: workload.Pod{
-					Volumes: []workload.Volume{{Name: "v"}}, Mounts: []workload.Mount{{Volume: "v", Path: "/v"}, {Volume: "v", Path: "/data"}, {Volume: "v", Path: "/all"}},
+					Volumes: []workload.Volume{{Name: "v"}},
+					Mounts: []workload.Mount{
+						{Volume: "v", Path: "/v"}, {Volume: "v", Path: "/data"}, {Volume: "v", Path: "/all"},
+					},
 				},
 				script: "mkdir -p /v/inner; touch /v/inner/a /data/b; cd /all; echo */* b*", log: "inner/a b\n",
 			},
 			"no-etc": {layer: tarOf(map[string][]byte{".wh.etc": nil}), pod: workload.Pod{Security: readOnly}, script: "id -u; echo $HOME; grep -m1 -o localhost /etc/hosts", log: "0\n/\nlocalhost\n"},
 			"linked-resolver": {
-				layer:  tarOf(nil, tar.Header{Name: "etc/resolv.conf", Typeflag: tar.TypeSymlink, Linkname: "../run/systemd/resolve/stub-resolv.conf"}),
+				layer: tarOf(nil, tar.Header{
+					Name:     "etc/resolv.conf",
+					Typeflag: tar.TypeSymlink,
+					Linkname: "../run/systemd/resolve/stub-resolv.conf",
+				}),
 				script: "test -f /etc/resolv.conf && echo there", log: "there\n",
 			},
 		}
@@ -66,7 +79,8 @@ func TestSettingsOfImages(t *testing.T) {
 			}
 		}
 		for _, number := range signals {
-			m.put(fmt.Sprint("signal-", number), fmt.Sprintf("trap 'touch /shared/got-%d; exit' %[1]d; touch /shared/set-%[1]d", number)+idle,
+			m.put(fmt.Sprint("signal-", number),
+				fmt.Sprintf("trap 'touch /shared/got-%d; exit' %[1]d; touch /shared/set-%[1]d", number)+idle,
 				workload.Pod{Image: fmt.Sprint("test.invalid/signal:", number)})
 		}
 		for name, c := range cases {
@@ -91,7 +105,8 @@ func TestSettingsOfImages(t *testing.T) {
 func TestBorrowedNetworkCannotBeSniffedOrChanged(t *testing.T) {
 	m := newMachine(t, "crun")
 	m.start()
-	const script = `echo $((0x$(awk '/CapBnd/ {print $2}' /proc/self/status) >> 12 & 3))` // NET_ADMIN is 1, and NET_RAW 2
+	// NET_ADMIN is 1, and NET_RAW 2.
+	const script = `echo $((0x$(awk '/CapBnd/ {print $2}' /proc/self/status) >> 12 & 3))`
 	adding := func(names ...string) workload.Security { return workload.Security{AddCapabilities: names} }
 	m.run("plain", script, workload.Pod{}, "0\n")
 	m.run("all", script, workload.Pod{Security: adding("ALL")}, "0\n")

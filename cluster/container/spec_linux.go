@@ -29,12 +29,24 @@ func (c *containerRun) newBundle() *bundle {
 	most := min(files.Max, 1<<20)                  // with more, programs that close each descriptor take minutes
 	b := &bundle{
 		files: map[string][]byte{},
-		plan:  keeper.Plan{Hostname: c.ownHostname(), Stdin: c.pod.Stdin, StdinOnce: c.pod.StdinOnce, TTY: c.pod.TTY, Tethered: c.pod.AtMostOne, SharesPIDs: c.pod.HostPID || c.pod.SharePID},
+		plan: keeper.Plan{
+			Hostname:   c.ownHostname(),
+			Stdin:      c.pod.Stdin,
+			StdinOnce:  c.pod.StdinOnce,
+			TTY:        c.pod.TTY,
+			Tethered:   c.pod.AtMostOne,
+			SharesPIDs: c.pod.HostPID || c.pod.SharePID,
+		},
 		spec: specs.Spec{
 			Version: specVersion, Root: &specs.Root{Path: keeper.RootDir},
-			Process: &specs.Process{Terminal: c.pod.TTY, Rlimits: []specs.POSIXRlimit{{Type: "RLIMIT_NOFILE", Soft: most, Hard: most}}},
+			Process: &specs.Process{
+				Terminal: c.pod.TTY,
+				Rlimits:  []specs.POSIXRlimit{{Type: "RLIMIT_NOFILE", Soft: most, Hard: most}},
+			},
 			Linux: &specs.Linux{Resources: &specs.LinuxResources{}, Namespaces: []specs.LinuxNamespace{
-				{Type: specs.MountNamespace}, {Type: specs.IPCNamespace, Path: keeper.MountsDir + "/ipc"}, {Type: specs.UTSNamespace, Path: keeper.MountsDir + "/uts"},
+				{Type: specs.MountNamespace},
+				{Type: specs.IPCNamespace, Path: keeper.MountsDir + "/ipc"},
+				{Type: specs.UTSNamespace, Path: keeper.MountsDir + "/uts"},
 			}},
 		},
 	}
@@ -43,8 +55,12 @@ func (c *containerRun) newBundle() *bundle {
 		linux.Namespaces = append(linux.Namespaces, specs.LinuxNamespace{Type: specs.PIDNamespace})
 	}
 	if hasOwnNetwork(c.pod) {
-		linux.Namespaces = append(linux.Namespaces, specs.LinuxNamespace{Type: specs.NetworkNamespace, Path: keeper.MountsDir + "/net"})
-		linux.Sysctl = map[string]string{"net.ipv4.ip_unprivileged_port_start": "0"} // images count on it, as Docker and containerd set it
+		linux.Namespaces = append(linux.Namespaces, specs.LinuxNamespace{
+			Type: specs.NetworkNamespace,
+			Path: keeper.MountsDir + "/net",
+		})
+		// Images count on it, as Docker and containerd set it.
+		linux.Sysctl = map[string]string{"net.ipv4.ip_unprivileged_port_start": "0"}
 		if !userns.Current().Nested {
 			linux.Sysctl["net.ipv4.ping_group_range"] = "0 2147483647"
 		}
@@ -66,7 +82,12 @@ func (c *containerRun) addSystemMounts(b *bundle) {
 		access = "rw"
 	}
 	add := func(kind, destination string, options ...string) {
-		b.spec.Mounts = append(b.spec.Mounts, specs.Mount{Type: kind, Source: kind, Destination: destination, Options: append(options, "nosuid")})
+		b.spec.Mounts = append(b.spec.Mounts, specs.Mount{
+			Type:        kind,
+			Source:      kind,
+			Destination: destination,
+			Options:     append(options, "nosuid"),
+		})
 	}
 	terminals := []string{"noexec", "newinstance", "ptmxmode=0666", "mode=0620"}
 	if ids.HasGroup(5) {
@@ -97,7 +118,12 @@ func (c *containerRun) addSystemMounts(b *bundle) {
 func (b *bundle) bind(source, destination string, options ...string) {
 	destination = path.Join("/", destination)
 	b.spec.Mounts = slices.DeleteFunc(b.spec.Mounts, func(m specs.Mount) bool { return m.Destination == destination })
-	b.spec.Mounts = append(b.spec.Mounts, specs.Mount{Type: "bind", Source: source, Destination: destination, Options: append([]string{"rbind"}, options...)})
+	b.spec.Mounts = append(b.spec.Mounts, specs.Mount{
+		Type:        "bind",
+		Source:      source,
+		Destination: destination,
+		Options:     append([]string{"rbind"}, options...),
+	})
 }
 
 func (b *bundle) bindSource(source keeper.Source, destination string, options ...string) {
@@ -105,16 +131,22 @@ func (b *bundle) bindSource(source keeper.Source, destination string, options ..
 	b.plan.Sources = append(b.plan.Sources, source)
 }
 
-// orderMounts puts a mount after those that would hide it. An image's VOLUME is that directory of the run's own root, mounted so that it
-// is writable also in a root that is not. Those come first: one within a claim must not hide the claim, and lose the data.
+// orderMounts puts a mount after those that would hide it. An image's VOLUME is that directory of the run's own root,
+// mounted so that it is writable also in a root that is not. Those come first: one within a claim must not hide the
+// claim, and lose the data.
 func (b *bundle) orderMounts(imageVolumes []string) {
 	depth := func(m specs.Mount) int { return strings.Count(m.Destination, "/") }
-	others := slices.SortedStableFunc(slices.Values(b.spec.Mounts), func(a, b specs.Mount) int { return depth(a) - depth(b) })
+	others := slices.SortedStableFunc(slices.Values(b.spec.Mounts), func(a, b specs.Mount) int {
+		return depth(a) - depth(b)
+	})
 	b.spec.Mounts = nil
 	for _, name := range imageVolumes {
 		dir := path.Join("/", name)
-		if dir != "/" && !slices.ContainsFunc(others, func(m specs.Mount) bool { return strings.HasPrefix(dir+"/", m.Destination+"/") }) {
-			b.bindSource(keeper.Source{Name: dir + " of the image", SubPath: dir[1:], Create: true}, dir, "rprivate", "rw")
+		if dir != "/" && !slices.ContainsFunc(others, func(m specs.Mount) bool {
+			return strings.HasPrefix(dir+"/", m.Destination+"/")
+		}) {
+			b.bindSource(keeper.Source{Name: dir + " of the image", SubPath: dir[1:], Create: true}, dir,
+				"rprivate", "rw")
 		}
 	}
 	b.spec.Mounts = append(b.spec.Mounts, others...)
@@ -129,7 +161,8 @@ func (c *containerRun) addLimits(b *bundle) {
 		requested := min(cmp.Or(c.pod.Requests["cpu"], limits["cpu"]), 256_000) // the kernel's greatest weight
 		resources.CPU = &specs.LinuxCPU{Shares: new(uint64(max(requested*1024/1000, 2)))}
 		if millicores := limits["cpu"]; millicores > 0 {
-			resources.CPU.Quota, resources.CPU.Period = new(cgroupfs.CPUQuota(millicores)), new(uint64(cgroupfs.CPUPeriod))
+			resources.CPU.Quota = new(cgroupfs.CPUQuota(millicores))
+			resources.CPU.Period = new(uint64(cgroupfs.CPUPeriod))
 		}
 	}
 	if bytes := limits["memory"]; bytes > 0 && slices.Contains(controllers, "memory") {
@@ -149,7 +182,8 @@ func (c *containerRun) addLimits(b *bundle) {
 	}
 }
 
-// oomScore has the kernel kill containers before the node and the keeper, and first those that have requested no memory.
+// oomScore has the kernel kill containers before the node and the keeper, and first those that have requested no
+// memory.
 func oomScore(r runner.Running) int {
 	if r.Requests["memory"] == 0 {
 		return 1000

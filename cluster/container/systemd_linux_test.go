@@ -16,7 +16,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/client"
 )
 
-// The node's program runs in the unit of docs, with the default Config.Cgroup, and with all that is in its own cgroup killed at a restart.
+// The node's program runs in the unit of docs, with the default Config.Cgroup, and with all that is in its own cgroup
+// killed at a restart.
 func TestUnitUnderSystemd(t *testing.T) {
 	if os.Getenv("CLUSTERPARTS_GUEST") != "systemd" {
 		t.Skip("it changes the machine's units; .ci/systemd runs it in a guest")
@@ -39,8 +40,9 @@ func testUnit(t *testing.T, program string) {
 	}
 	dropIn := "/run/systemd/system/clusterparts.service.d/test.conf"
 	check(os.MkdirAll(filepath.Dir(dropIn), 0o755))
-	check(os.WriteFile(dropIn, fmt.Appendf(nil, "[Service]\nKillMode=control-group\nEnvironment=%s=node '%s=%s'\nExecStart=\nExecStart=%s\n",
-		roleEnv, nodeEnv, must(json.Marshal(m.nodeSettings)), must(os.Executable())), 0o644))
+	check(os.WriteFile(dropIn,
+		fmt.Appendf(nil, "[Service]\nKillMode=control-group\nEnvironment=%s=node '%s=%s'\nExecStart=\nExecStart=%s\n",
+			roleEnv, nodeEnv, must(json.Marshal(m.nodeSettings)), must(os.Executable())), 0o644))
 	systemctl("daemon-reload")
 	systemctl("start", "clusterparts")
 	defer systemctl("stop", "clusterparts", "clusterparts-pods")
@@ -57,7 +59,8 @@ func testUnit(t *testing.T, program string) {
 		systemctl(command...)
 		m.awaitExec("lasting")
 		for _, pid := range []int{keeper, pid} {
-			if group, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid)); !strings.HasPrefix(string(group), "0::"+pods+"/") {
+			group, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
+			if !strings.HasPrefix(string(group), "0::"+pods+"/") {
 				t.Errorf("after %s process %d is in %q (%v)", command[0], pid, group, err)
 			}
 		}

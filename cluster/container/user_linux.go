@@ -24,7 +24,8 @@ const (
 	moreIDsAdvice  = "the node's program runs as an ordinary user, who needs ranges in /etc/subuid and /etc/subgid, and newuidmap (package uidmap)"
 )
 
-// findUser follows Kubernetes: the pod's user replaces the image's with its group, and the image's files tell the groups and the home.
+// findUser follows Kubernetes: the pod's user replaces the image's with its group, and the image's files tell the
+// groups and the home.
 func (c *containerRun) findUser(img image.Image) (u specs.User, home string, err error) {
 	passwd, groups, err := c.readAccounts(img)
 	if err != nil {

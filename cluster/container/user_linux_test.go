@@ -32,7 +32,8 @@ const (
 	nobody = 65534
 )
 
-var userTests = flag.String("user-tests", "PodsOnANode/crun|Namespaces|NewUserNamespace|CannotHold|KilledAtEachStep", "the tests that TestOrdinaryUser runs")
+var userTests = flag.String("user-tests", "PodsOnANode/crun|Namespaces|NewUserNamespace|CannotHold|KilledAtEachStep",
+	"the tests that TestOrdinaryUser runs")
 
 // TestOrdinaryUser runs other tests again without root.
 func TestOrdinaryUser(t *testing.T) {
@@ -51,7 +52,8 @@ func TestOrdinaryUser(t *testing.T) {
 			runtime.LockOSThread() // the end of this thread kills init
 			var out bytes.Buffer
 			cmd := isolated("-test.v", "-test.run", *userTests, "-test.skip", "^TestOrdinaryUser$",
-				"-runtimes", *runtimes, "-patience", patience.String(), "-interval", interval.String(), fmt.Sprint("-pods=", *podCount))
+				"-runtimes", *runtimes, "-patience", patience.String(), "-interval", interval.String(),
+				fmt.Sprint("-pods=", *podCount))
 			cmd.Env, cmd.Stdout, cmd.Stderr = append(cmd.Env, userEnv+"="+kind), &out, &out
 			if err := cmd.Run(); err != nil || !strings.Contains(out.String(), "--- PASS") {
 				t.Errorf("%v\n%s", err, &out)
@@ -62,7 +64,8 @@ func TestOrdinaryUser(t *testing.T) {
 	}
 }
 
-// Each start of an ordinary user's program makes a user namespace, so the next one is a stranger to the keeper and the containers.
+// Each start of an ordinary user's program makes a user namespace, so the next one is a stranger to the keeper and the
+// containers.
 func TestNodeInANewUserNamespaceFindsItsContainers(t *testing.T) {
 	if os.Getenv(userEnv) != withRanges {
 		t.Skip("TestOrdinaryUser runs it, where other users can reach the runtimes")
@@ -80,7 +83,8 @@ func TestNodeInANewUserNamespaceFindsItsContainers(t *testing.T) {
 		m.put("a", "cat /v/kept 2>&- && exit; echo kept >/v/kept; echo first; await end; exit 1", p)
 		m.awaitLog("a", "first\n")
 		owner := func() string {
-			inner := strings.Fields(string(must(exec.Command("sh", "-c", fmt.Sprintf("cat /proc/%d/task/*/children", m.process.Process.Pid)).Output())))[0]
+			inner := strings.Fields(string(must(exec.Command("sh",
+				"-c", fmt.Sprintf("cat /proc/%d/task/*/children", m.process.Process.Pid)).Output())))[0]
 			return must(os.Readlink("/proc/" + inner + "/ns/user"))
 		}
 		before := owner()
@@ -90,7 +94,11 @@ func TestNodeInANewUserNamespaceFindsItsContainers(t *testing.T) {
 			m.Fatal("the node is in the same user namespace")
 		}
 		m.awaitExec("a")
-		m.ok(nil, m.Exec(m.ctx(), "default/a", cluster.ExecOptions{Command: []string{"tty"}, TTY: true, Stdin: strings.NewReader("")}))
+		m.ok(nil, m.Exec(m.ctx(), "default/a", cluster.ExecOptions{
+			Command: []string{"tty"},
+			TTY:     true,
+			Stdin:   strings.NewReader(""),
+		}))
 		m.touch("end")
 		m.awaitPod("a", hasSucceeded)
 		m.awaitLog("a", "first\nkept\n")
@@ -128,7 +136,8 @@ func becomeUser(cmd *exec.Cmd, kind, dir string) (undo func()) {
 	}
 	cmd.Path, cmd.Dir = dir+"/container.test", dir
 	check(os.WriteFile(cmd.Path, must(os.ReadFile("/proc/self/exe")), 0o755))
-	cmd.Env = append(cmd.Env, "PATH="+path+"/usr/sbin:/usr/bin:/sbin:/bin", "HOME="+dir, cgroupEnv+"="+string(group.Child("pods")))
+	cmd.Env = append(cmd.Env, "PATH="+path+"/usr/sbin:/usr/bin:/sbin:/bin", "HOME="+dir,
+		cgroupEnv+"="+string(group.Child("pods")))
 	cmd.SysProcAttr.Credential = &syscall.Credential{Uid: nobody, Gid: nobody}
 	if group != "" { // as systemd delegates one
 		top := "/sys/fs/cgroup" + string(group)
@@ -137,13 +146,14 @@ func becomeUser(cmd *exec.Cmd, kind, dir string) (undo func()) {
 		for _, name := range []string{"", "/cgroup.procs", "/cgroup.subtree_control", "/cgroup.threads"} {
 			check(os.Chown(top+name, nobody, nobody))
 		}
-		cmd.SysProcAttr.UseCgroupFD, cmd.SysProcAttr.CgroupFD = true, must(unix.Open(top+"/tests", unix.O_DIRECTORY|unix.O_CLOEXEC, 0))
+		cmd.SysProcAttr.UseCgroupFD = true
+		cmd.SysProcAttr.CgroupFD = must(unix.Open(top+"/tests", unix.O_DIRECTORY|unix.O_CLOEXEC, 0))
 	}
 	return func() { group.Destroy() }
 }
 
-// makeReachable is for runtimes that are installed in root's home, with their libraries. In init's mount namespace, it replaces that
-// directory by one that has nothing else.
+// makeReachable is for runtimes that are installed in root's home, with their libraries. In init's mount namespace, it
+// replaces that directory by one that has nothing else.
 func makeReachable(prefix string) {
 	for above := filepath.Dir(prefix); above != "/"; above = filepath.Dir(above) {
 		if must(os.Stat(above)).Mode()&1 == 0 {

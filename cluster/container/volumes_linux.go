@@ -24,19 +24,26 @@ func isEmptyDir(v workload.Volume) bool {
 
 func (c *containerRun) isReadOnly(v workload.Volume) bool {
 	names := c.pod.Security.ReadOnlyClaims
-	return len(v.Files) > 0 || v.Claim != "" && (slices.Contains(names, v.Claim) || slices.Contains(names, strings.TrimSuffix(v.Claim, "-"+c.pod.Name)))
+	return len(v.Files) > 0 || v.Claim != "" &&
+		(slices.Contains(names, v.Claim) || slices.Contains(names, strings.TrimSuffix(v.Claim, "-"+c.pod.Name)))
 }
 
 func (c *containerRun) addVolumes(b *bundle) (err error) {
 	for i, m := range c.pod.Mounts {
 		field := fmt.Sprintf("mounts[%d].", i)
 		v, found := c.pod.Volume(m.Volume)
-		source := keeper.Source{Name: m.Volume, SubPath: m.SubPath, Create: len(v.Files) == 0, Shared: m.Propagation == "Bidirectional"}
+		source := keeper.Source{
+			Name:    m.Volume,
+			SubPath: m.SubPath,
+			Create:  len(v.Files) == 0,
+			Shared:  m.Propagation == "Bidirectional",
+		}
 		switch dir := c.pod.VolumeDir(m.Volume); {
 		case !found:
 			return c.fieldError(field+"volume", "is %q, which the pod does not have", m.Volume)
 		case v.Other != "":
-			return c.fieldError(field+"volume", "is %q, of the kind %s, which this node does not provide", m.Volume, v.Other)
+			return c.fieldError(field+"volume", "is %q, of the kind %s, which this node does not provide",
+				m.Volume, v.Other)
 		case isEmptyDir(v) && v.Memory:
 			source.Tmpfs = c.tmpfsOptions(v)
 		case dir == "":
@@ -118,11 +125,13 @@ func propagationOf(file string) string {
 	return ""
 }
 
-// openVolumes lets the container's user write to its claims and empty volumes. That is done once for each while the pod is here.
+// openVolumes lets the container's user write to its claims and empty volumes. That is done once for each while the pod
+// is here.
 func (c *containerRun) openVolumes(ctx context.Context) error {
 	for _, m := range c.pod.Mounts {
 		v, _ := c.pod.Volume(m.Volume)
-		if wanted := v.Claim != "" && !slices.Contains(c.pod.KeepPermissions, v.Claim) || isEmptyDir(v) && !v.Memory; !wanted || c.isReadOnly(v) {
+		wanted := v.Claim != "" && !slices.Contains(c.pod.KeepPermissions, v.Claim) || isEmptyDir(v) && !v.Memory
+		if !wanted || c.isReadOnly(v) {
 			continue
 		}
 		mark := filepath.Join(c.dir.Pod(c.id), "opened-"+filepath.Base(m.Volume))
@@ -132,7 +141,8 @@ func (c *containerRun) openVolumes(ctx context.Context) error {
 		err := c.openVolume(ctx, m.Volume)
 		if errors.Is(err, fs.ErrPermission) || errors.Is(err, unix.EROFS) || errors.Is(err, errors.ErrUnsupported) {
 			// Read-only volumes, and many of a file server, have the permissions that they have.
-			c.pod.Logger.Warn("the permissions of a volume cannot be set", "pod", c.pod.Key(), "volume", m.Volume, "error", err)
+			c.pod.Logger.Warn("the permissions of a volume cannot be set",
+				"pod", c.pod.Key(), "volume", m.Volume, "error", err)
 		} else if err != nil {
 			return fmt.Errorf("setting the permissions of volume %s: %w", m.Volume, err)
 		}
@@ -154,7 +164,8 @@ func (c *containerRun) openVolume(ctx context.Context, name string) error {
 		return err
 	}
 	// As in Kubernetes, a volume that nobody has used yet is open to every user.
-	if names, err := top.Readdirnames(2); stat.Uid == 0 && (errors.Is(err, io.EOF) || slices.Equal(names, []string{"lost+found"})) {
+	if names, err := top.Readdirnames(2); stat.Uid == 0 &&
+		(errors.Is(err, io.EOF) || slices.Equal(names, []string{"lost+found"})) {
 		if err := unix.Fchmod(int(top.Fd()), stat.Mode&0o7000|0o777); err != nil {
 			return err
 		}
@@ -180,8 +191,8 @@ func sharedMode(mode uint32) uint32 {
 	return mode | 0o660
 }
 
-// shareTree gives a group what differs, and a directory after its content, so that the top says whether all is done. It goes by
-// descriptors, since another pod may swap a name for a link meanwhile, and stays out of mounts.
+// shareTree gives a group what differs, and a directory after its content, so that the top says whether all is done. It
+// goes by descriptors, since another pod may swap a name for a link meanwhile, and stays out of mounts.
 func shareTree(parent *os.File, name string, group int, next func() error) error {
 	if err := next(); err != nil {
 		return err

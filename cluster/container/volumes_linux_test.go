@@ -34,10 +34,11 @@ func TestConfigMapChangesInARunningContainer(t *testing.T) {
 			m.ok(m.ConfigMaps.Put(m.ctx(), "default/c", cluster.ConfigMap{Data: map[string]string{"key": text}}))
 		}
 		set("old\n")
-		m.put("a", "cat /c/key /etc/one; touch /shared/read; until grep new /c/key; do sleep 0.02; done; cat /etc/one; readlink /c/key", workload.Pod{
-			Volumes: []workload.Volume{{Name: "c", Files: []workload.FileSource{{ConfigMap: "c"}}}},
-			Mounts:  []workload.Mount{{Volume: "c", Path: "/c"}, {Volume: "c", Path: "/etc/one", SubPath: "key"}},
-		})
+		m.put("a",
+			"cat /c/key /etc/one; touch /shared/read; until grep new /c/key; do sleep 0.02; done; cat /etc/one; readlink /c/key", workload.Pod{
+				Volumes: []workload.Volume{{Name: "c", Files: []workload.FileSource{{ConfigMap: "c"}}}},
+				Mounts:  []workload.Mount{{Volume: "c", Path: "/c"}, {Volume: "c", Path: "/etc/one", SubPath: "key"}},
+			})
 		m.awaitFile("read")
 		set("new\n")
 		m.awaitLog("a", "old\nold\nnew\nold\n..data/key\n")
@@ -51,16 +52,24 @@ func TestFSGroupChangesOnlyWhatDiffers(t *testing.T) {
 		m.ok(m.Claims.Put(m.ctx(), "default/data", workload.Claim{}))
 		run := func(s workload.Security, script, want string) {
 			m.Helper()
-			m.run("a", "cd /data; "+script, workload.Pod{Security: s, Claims: []string{"data"}, Mounts: []workload.Mount{{Volume: "data", Path: "/data"}}}, want)
+			m.run("a", "cd /data; "+script, workload.Pod{
+				Security: s,
+				Claims:   []string{"data"},
+				Mounts:   []workload.Mount{{Volume: "data", Path: "/data"}},
+			}, want)
 			m.remove("a")
 		}
 		m.touch("outside")
-		run(workload.Security{}, "mkdir -m 700 d; touch d/f right; chmod 4700 d/f; chmod 660 right; chgrp 2000 right; stat -c %z right >/shared/changed; ln -s "+m.shared("outside")+" link", "")
+		run(workload.Security{},
+			"mkdir -m 700 d; touch d/f right; chmod 4700 d/f; chmod 660 right; chgrp 2000 right; stat -c %z right >/shared/changed; ln -s "+
+				m.shared("outside")+" link", "")
 		run(workload.Security{User: new(1000), FSGroup: new(2000)},
-			"stat -c '%n %g %a' d d/f; stat -c %z right | cmp - /shared/changed; touch new; chgrp 1001 new", "d 2000 2770\nd/f 2000 760\n")
+			"stat -c '%n %g %a' d d/f; stat -c %z right | cmp - /shared/changed; touch new; chgrp 1001 new",
+			"d 2000 2770\nd/f 2000 760\n")
 		run(workload.Security{FSGroup: new(2000), FSGroupAtRoot: true}, "stat -c %g new", "1001\n")
 		run(workload.Security{FSGroup: new(2000)}, "stat -c %g new", "2000\n")
-		m.equal("the group of the link's target", must(os.Stat(m.shared("outside"))).Sys().(*syscall.Stat_t).Gid, uint32(0))
+		m.equal("the group of the link's target",
+			must(os.Stat(m.shared("outside"))).Sys().(*syscall.Stat_t).Gid, uint32(0))
 	})
 }
 
@@ -75,16 +84,19 @@ func TestMountsPropagateOnlyAsAsked(t *testing.T) {
 		m.start()
 		with := func(propagation string) workload.Pod {
 			return workload.Pod{
-				Volumes: []workload.Volume{{Name: "v", HostPath: dir}}, Mounts: []workload.Mount{{Volume: "v", Path: "/v", Propagation: propagation}},
+				Volumes:  []workload.Volume{{Name: "v", HostPath: dir}},
+				Mounts:   []workload.Mount{{Volume: "v", Path: "/v", Propagation: propagation}},
 				Security: workload.Security{Privileged: true},
 			}
 		}
 		for name, propagation := range map[string]string{"none": "", "follows": "HostToContainer"} {
-			m.put(name, "mkdir /v/"+name+"; mount -t tmpfs tmpfs /v/"+name+"; touch /v/"+name+"/file /shared/"+name+idle, with(propagation))
+			m.put(name, "mkdir /v/"+name+"; mount -t tmpfs tmpfs /v/"+name+"; touch /v/"+name+"/file /shared/"+name+
+				idle, with(propagation))
 			m.awaitFile(name)
 			m.awaitPod(name, isReady)
 		}
-		m.run("driver", "mkdir /v/driver; mount -t tmpfs tmpfs /v/driver; touch /v/driver/file", with("Bidirectional"), "")
+		m.run("driver", "mkdir /v/driver; mount -t tmpfs tmpfs /v/driver; touch /v/driver/file",
+			with("Bidirectional"), "")
 		m.equal("the files without propagation", m.exec("none", "echo /v/*/file"), "/v/none/file\n")
 		m.equal("the files with it", m.exec("follows", "echo /v/*/file"), "/v/driver/file /v/follows/file\n")
 		m.deleteAll()
@@ -106,7 +118,8 @@ func TestFieldsOfAPodAreVariablesFilesAndSubPaths(t *testing.T) {
 	    {path: memory, resourceFieldRef: {containerName: c, resource: limits.memory, divisor: 1Mi}}]}}]}}`, busybox, m.shared("")))
 	m.ok(nil, err)
 	m.awaitPod("a", isReady)
-	m.equal("the files", m.exec("a", "touch /logs/own; cd /info; echo $(cat labels) $(cat cpu) $(cat memory)"), "track=\"old\" 250 64\n")
+	m.equal("the files", m.exec("a", "touch /logs/own; cd /info; echo $(cat labels) $(cat cpu) $(cat memory)"),
+		"track=\"old\" 250 64\n")
 	m.awaitFile("default/a/own")
 	m.ok(m.Pods.Update(m.ctx(), "default/a", func(p *workload.Pod) error { p.Labels["track"] = "new"; return nil }))
 	m.await("the new label", func() bool { return m.exec("a", "cat /info/labels 2>&- || true") == `track="new"` })

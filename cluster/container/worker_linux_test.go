@@ -38,7 +38,9 @@ func TestContainersOnAWorker(t *testing.T) {
 	must(pushed.Import(m.ctx(), bytes.NewReader(archiveOf(busybox, `"WorkingDir":"/etc",`)), image.ImportOptions{}))
 	m.ok(n.Claims.Put(m.ctx(), "default/data", workload.Claim{}))
 	m.put("own", "pwd >/data/note; touch /shared/written"+idle, workload.Pod{
-		Image: must(onServer.Push(m.ctx(), busybox, "team/app:1")), Claims: []string{"data"}, Mounts: []workload.Mount{{Volume: "data", Path: "/data"}},
+		Image:  must(onServer.Push(m.ctx(), busybox, "team/app:1")),
+		Claims: []string{"data"},
+		Mounts: []workload.Mount{{Volume: "data", Path: "/data"}},
 	})
 	m.put("outside", "", workload.Pod{Image: o.host + "/app:1", PullSecrets: m.logIn(o)})
 

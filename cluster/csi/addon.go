@@ -38,16 +38,20 @@ type Config struct {
 	Dial func(ctx context.Context, socket string) (net.Conn, error)
 }
 
-// Driver says where a driver listens. It must see Dir/csi of the node under the same path, and the node must see what it mounts there.
+// Driver says where a driver listens. It must see Dir/csi of the node under the same path, and the node must see what
+// it mounts there.
 type Driver struct {
 	// Socket is the path of its Node service. Required.
 	Socket string
-	// ControllerSocket is that of its Controller service. One of the servers that have it is elected to use it. Default: Socket.
+	// ControllerSocket is that of its Controller service. One of the servers that have it is elected to use it.
+	// Default: Socket.
 	ControllerSocket string
-	// PerNode is for a driver whose Controller service knows only its own machine's disks. Each node then makes and deletes its own
-	// volumes, and their pods stay there. The Controller service of a worker is called by a server that has this Driver too.
+	// PerNode is for a driver whose Controller service knows only its own machine's disks. Each node then makes and
+	// deletes its own volumes, and their pods stay there. The Controller service of a worker is called by a server that
+	// has this Driver too.
 	PerNode bool
-	// Name is the one that the driver must report. A server needs it to control a PerNode driver that runs only on workers. Default: any.
+	// Name is the one that the driver must report. A server needs it to control a PerNode driver that runs only on
+	// workers. Default: any.
 	Name string
 }
 
@@ -85,17 +89,25 @@ func isDriverName(name string) bool {
 
 const addonName = "csi"
 
-// Addon returns the addon "csi". One value may be given to several nodes. While a driver answers, its node has the label
-// workload.LabelCSIDriver with its name. The node also gets the driver's topology as labels, and its limit of volumes as a resource.
+// Addon returns the addon "csi". One value may be given to several nodes. While a driver answers, its node has the
+// label workload.LabelCSIDriver with its name. The node also gets the driver's topology as labels, and its limit of
+// volumes as a resource.
 //
-// The errors of cluster.Open are then joined *clusterparts.FieldErrors for cfg and for a server without gossip, and cluster.ErrNoStore.
+// The errors of cluster.Open are then joined *clusterparts.FieldErrors for cfg and for a server without gossip, and
+// cluster.ErrNoStore.
 func Addon(cfg Config) cluster.Addon {
 	return cluster.Addon{Name: addonName, Open: func(n *cluster.Node) (cluster.Attachment, error) {
 		own := n.Config()
 		a := &addon{
-			Config: cfg, node: n, log: own.Logger.With("addon", "csi"), lease: timing.For(own.Failover).Lease,
-			dir: filepath.Join(own.Dir, "csi"), pods: poddir.Root(filepath.Join(own.Dir, "pods")), duties: make([]duty.Duty, 2*len(cfg.Drivers)),
-			plugins: map[string]*plugin{}, unmounted: make(chan struct{}, 1),
+			Config:    cfg,
+			node:      n,
+			log:       own.Logger.With("addon", "csi"),
+			lease:     timing.For(own.Failover).Lease,
+			dir:       filepath.Join(own.Dir, "csi"),
+			pods:      poddir.Root(filepath.Join(own.Dir, "pods")),
+			duties:    make([]duty.Duty, 2*len(cfg.Drivers)),
+			plugins:   map[string]*plugin{},
+			unmounted: make(chan struct{}, 1),
 		}
 		switch err := a.defaultAndValidate(); {
 		case err != nil:
@@ -103,7 +115,11 @@ func Addon(cfg Config) cluster.Addon {
 		case n.KV == nil:
 			return cluster.Attachment{}, fmt.Errorf("csi: %w", cluster.ErrNoStore)
 		case n.Store != nil && n.Members == nil:
-			return cluster.Attachment{}, &clusterparts.FieldError{Object: "cluster.Parts", Path: "Gossip", Reason: "is required, since it has the node's labels"}
+			return cluster.Attachment{}, &clusterparts.FieldError{
+				Object: "cluster.Parts",
+				Path:   "Gossip",
+				Reason: "is required, since it has the node's labels",
+			}
 		}
 		step := runner.Step{Name: "CSI volumes", Prepare: a.prepare, Undo: a.undo}
 		attachment := cluster.Attachment{Run: a.run, Shutdown: a.shutdown, Steps: []runner.Step{step}}
@@ -132,7 +148,8 @@ type addon struct {
 }
 
 func (a *addon) run(ctx context.Context) error {
-	volumes, err := table.OpenCache(ctx, table.NewOn[workload.PersistentVolume](a.node.Share.KV, a.node.PersistentVolumes.Prefix()))
+	volumes, err := table.OpenCache(ctx,
+		table.NewOn[workload.PersistentVolume](a.node.Share.KV, a.node.PersistentVolumes.Prefix()))
 	if err != nil {
 		return err
 	}
@@ -149,12 +166,15 @@ func (a *addon) run(ctx context.Context) error {
 		}
 		if d.PerNode {
 			g.Go(func() error {
-				a.duties[2*i+1].Run(ctx, a.lease, a.log, "controlling the volumes of workers", func(ctx context.Context) error { return a.controlWorkers(ctx, d, volumes) })
+				a.duties[2*i+1].Run(ctx, a.lease, a.log, "controlling the volumes of workers",
+					func(ctx context.Context) error { return a.controlWorkers(ctx, d, volumes) })
 				return nil
 			})
 		}
 		g.Go(func() error {
-			a.duties[2*i].Run(ctx, a.lease, a.log, "controlling volumes", func(ctx context.Context) error { return a.control(ctx, d, volumes) })
+			a.duties[2*i].Run(ctx, a.lease, a.log, "controlling volumes", func(ctx context.Context) error {
+				return a.control(ctx, d, volumes)
+			})
 			return nil
 		})
 	}
@@ -210,7 +230,9 @@ func (a *addon) register(ctx context.Context, d Driver) error {
 	if err != nil {
 		return err
 	}
-	defer a.node.SetAttributes(func(own *membership.Attributes) { //nolint:errcheck // it fails only when the node is closed
+	defer a.node.SetAttributes(func(
+		own *membership.Attributes,
+	) { //nolint:errcheck // it fails only when the node is closed
 		if ctx.Err() == nil {
 			delete(own.Labels, workload.LabelCSIDriver+p.name)
 		}

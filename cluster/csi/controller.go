@@ -20,7 +20,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// controller makes a driver's Controller service do what the rows of its volumes ask for, with one call at a time for each.
+// controller makes a driver's Controller service do what the rows of its volumes ask for, with one call at a time for
+// each.
 type controller struct {
 	*addon
 	home    string // the node that the driver runs on
@@ -38,7 +39,13 @@ type controller struct {
 
 // control runs until the driver stops answering, so that another node takes over.
 func (a *addon) control(ctx context.Context, d Driver, volumes *table.Cache[workload.PersistentVolume]) error {
-	c := &controller{addon: a, home: a.node.Name(), rejoining: new(schema.Rejoining), volumes: volumes, conn: a.connect(cmp.Or(d.ControllerSocket, d.Socket))}
+	c := &controller{
+		addon:     a,
+		home:      a.node.Name(),
+		rejoining: new(schema.Rejoining),
+		volumes:   volumes,
+		conn:      a.connect(cmp.Or(d.ControllerSocket, d.Socket)),
+	}
 	for wait := (retry.Backoff{First: 50 * time.Millisecond, Max: a.lease}); ; {
 		name, err := askName(ctx, c.conn)
 		if err != nil && d.ControllerSocket != "" { // of the other socket, register warns
@@ -53,7 +60,8 @@ func (a *addon) control(ctx context.Context, d Driver, volumes *table.Cache[work
 		}
 	}
 	if err := c.inspect(ctx); err != nil {
-		if c.hasService && status.Code(err) == codes.Unimplemented { // a driver reports the services of all its instances, and this one only serves its node
+		if c.hasService && status.Code(err) == codes.Unimplemented {
+			// A driver reports the services of all its instances, and this one only serves its node.
 			<-ctx.Done()
 		}
 		return err
@@ -64,7 +72,8 @@ func (a *addon) control(ctx context.Context, d Driver, volumes *table.Cache[work
 		if d.PerNode {
 			return c.reconcileAll(ctx, nil)
 		}
-		return a.node.Store.Lead(ctx, workload.Prefix+"csi/"+c.plugin.name, nil, c.reconcileAll, raftstore.HoldTTL(a.lease))
+		return a.node.Store.Lead(ctx, workload.Prefix+"csi/"+c.plugin.name, nil, c.reconcileAll,
+			raftstore.HoldTTL(a.lease))
 	})
 	return g.Wait()
 }
@@ -72,9 +81,12 @@ func (a *addon) control(ctx context.Context, d Driver, volumes *table.Cache[work
 func (c *controller) inspect(ctx context.Context) error {
 	own, err := spec.NewIdentityClient(c.conn).GetPluginCapabilities(ctx, &spec.GetPluginCapabilitiesRequest{})
 	for _, ability := range own.GetCapabilities() {
-		c.hasService = c.hasService || ability.GetService().GetType() == spec.PluginCapability_Service_CONTROLLER_SERVICE
-		c.hasTopology = c.hasTopology || ability.GetService().GetType() == spec.PluginCapability_Service_VOLUME_ACCESSIBILITY_CONSTRAINTS
-		c.growsOffline = c.growsOffline || ability.GetVolumeExpansion().GetType() == spec.PluginCapability_VolumeExpansion_OFFLINE
+		c.hasService = c.hasService ||
+			ability.GetService().GetType() == spec.PluginCapability_Service_CONTROLLER_SERVICE
+		c.hasTopology = c.hasTopology ||
+			ability.GetService().GetType() == spec.PluginCapability_Service_VOLUME_ACCESSIBILITY_CONSTRAINTS
+		c.growsOffline = c.growsOffline ||
+			ability.GetVolumeExpansion().GetType() == spec.PluginCapability_VolumeExpansion_OFFLINE
 	}
 	c.client, c.can = spec.NewControllerClient(c.conn), map[spec.ControllerServiceCapability_RPC_Type]bool{}
 	if err != nil || !c.hasService {
@@ -91,11 +103,18 @@ func (c *controller) reconcileAll(ctx context.Context, held *raftstore.Held) err
 	if held != nil {
 		c.fence = []raftstore.WriteOption{raftstore.If(held.Fence())}
 	}
-	return table.Reconcile(ctx, c.volumes, c.reconcile, table.ReconcileConfig{Held: held, Workers: 16, Rate: 200, MaxBackoff: 30 * time.Second, Logger: c.log})
+	return table.Reconcile(ctx, c.volumes, c.reconcile, table.ReconcileConfig{
+		Held:       held,
+		Workers:    16,
+		Rate:       200,
+		MaxBackoff: 30 * time.Second,
+		Logger:     c.log,
+	})
 }
 
 func (c *controller) isOwn(v workload.PersistentVolume) bool {
-	return v.Driver == c.plugin.name && (!c.plugin.PerNode || v.Node == c.home || v.Node == "" && (v.Handle == "" || len(v.Nodes) > 0))
+	return v.Driver == c.plugin.name &&
+		(!c.plugin.PerNode || v.Node == c.home || v.Node == "" && (v.Handle == "" || len(v.Nodes) > 0))
 }
 
 func (c *controller) reconcile(ctx context.Context, name string) (time.Duration, error) {
@@ -106,7 +125,8 @@ func (c *controller) reconcile(ctx context.Context, name string) (time.Duration,
 	if node, err := c.rejoining.AwaitedNode(ctx, c.node.Store); err != nil {
 		return 0, err
 	} else if node != "" {
-		why := fmt.Errorf("it waits for node %s, which may have used it since the backup: open that node, or Forget it", node)
+		why := fmt.Errorf("it waits for node %s, which may have used it since the backup: open that node, or Forget it",
+			node)
 		return time.Second, c.reportFailure(ctx, name, why, c.fence...)
 	}
 	row, err := c.node.PersistentVolumes.Get(ctx, name) // the cache may lack the outcome of the last call
@@ -138,7 +158,8 @@ func (c *controller) nextCall(v workload.PersistentVolume) func(context.Context,
 		return c.create
 	case s.Phase == workload.VolumeDeleting && len(s.Attachments) == 0:
 		return c.delete
-	case mustGrow && c.growsOffline && s.Message == "" && !slices.ContainsFunc(s.Attachments, isAttached): // its last chance for a while
+	case mustGrow && c.growsOffline && s.Message == "" && !slices.ContainsFunc(s.Attachments, isAttached):
+		// Its last chance for a while.
 		return c.expand
 	case s.Phase == workload.VolumeBound && slices.ContainsFunc(s.Attachments, isAskedFor):
 		return c.attach
@@ -157,7 +178,9 @@ func isAttached(a workload.VolumeAttachment) bool  { return a.Attached }
 func isAskedFor(a workload.VolumeAttachment) bool  { return a.NodeID != "" && !a.Attached }
 
 // store notes that a call has succeeded.
-func (c *controller) store(ctx context.Context, v workload.PersistentVolume, change func(*workload.PersistentVolume)) error {
+func (c *controller) store(
+	ctx context.Context, v workload.PersistentVolume, change func(*workload.PersistentVolume),
+) error {
 	_, err := c.node.PersistentVolumes.Report(ctx, v.Name, func(v *workload.PersistentVolume) error {
 		v.Status.Message = ""
 		change(v)
@@ -172,8 +195,8 @@ func (c *controller) store(ctx context.Context, v workload.PersistentVolume, cha
 	return ignoreNoRow(err)
 }
 
-// reportFailure replaces an earlier message only now and then. Each change of the row repeats the call at once, and a driver's errors may
-// all differ.
+// reportFailure replaces an earlier message only now and then. Each change of the row repeats the call at once, and a
+// driver's errors may all differ.
 func (a *addon) reportFailure(ctx context.Context, name string, failure error, opts ...raftstore.WriteOption) error {
 	a.mu.Lock()
 	mayReplace := time.Since(a.reported) >= time.Second
@@ -215,8 +238,12 @@ func (c *controller) attach(ctx context.Context, v workload.PersistentVolume) er
 			return err
 		}
 		reply, err = c.client.ControllerPublishVolume(ctx, &spec.ControllerPublishVolumeRequest{
-			VolumeId: v.Handle, NodeId: wanted.NodeID, VolumeCapability: c.capability(v), VolumeContext: v.Attributes, Secrets: secrets,
-			Readonly: isReadOnly(v) && c.can[spec.ControllerServiceCapability_RPC_PUBLISH_READONLY],
+			VolumeId:         v.Handle,
+			NodeId:           wanted.NodeID,
+			VolumeCapability: c.capability(v),
+			VolumeContext:    v.Attributes,
+			Secrets:          secrets,
+			Readonly:         isReadOnly(v) && c.can[spec.ControllerServiceCapability_RPC_PUBLISH_READONLY],
 		})
 		if err != nil {
 			return err
@@ -229,14 +256,18 @@ func (c *controller) attach(ctx context.Context, v workload.PersistentVolume) er
 	})
 }
 
-// detach also follows a call of attach that seems to have failed. NotFound is no success here: the driver says so when it cannot
-// regard the volume as detached.
+// detach also follows a call of attach that seems to have failed. NotFound is no success here: the driver says so when
+// it cannot regard the volume as detached.
 func (c *controller) detach(ctx context.Context, v workload.PersistentVolume) error {
 	ending := v.Status.Attachments[slices.IndexFunc(v.Status.Attachments, isDetaching)]
 	if c.can[spec.ControllerServiceCapability_RPC_PUBLISH_UNPUBLISH_VOLUME] && v.Handle != "" && ending.NodeID != "" {
 		secrets, err := c.readSecret(ctx, v, "controller-publish")
 		if err == nil {
-			_, err = c.client.ControllerUnpublishVolume(ctx, &spec.ControllerUnpublishVolumeRequest{VolumeId: v.Handle, NodeId: ending.NodeID, Secrets: secrets})
+			_, err = c.client.ControllerUnpublishVolume(ctx, &spec.ControllerUnpublishVolumeRequest{
+				VolumeId: v.Handle,
+				NodeId:   ending.NodeID,
+				Secrets:  secrets,
+			})
 		}
 		if err != nil {
 			return err
@@ -262,7 +293,10 @@ func (c *controller) expand(ctx context.Context, v workload.PersistentVolume) er
 			return err
 		}
 		reply, err := c.client.ControllerExpandVolume(ctx, &spec.ControllerExpandVolumeRequest{
-			VolumeId: v.Handle, CapacityRange: &spec.CapacityRange{RequiredBytes: size}, VolumeCapability: c.capability(v), Secrets: secrets,
+			VolumeId:         v.Handle,
+			CapacityRange:    &spec.CapacityRange{RequiredBytes: size},
+			VolumeCapability: c.capability(v),
+			Secrets:          secrets,
 		})
 		if err != nil {
 			return err

@@ -46,7 +46,8 @@ func logRun(ctx context.Context, r cluster.Running) error {
 	for _, dir := range r.Volumes {
 		if ctx.Err() == nil {
 			before, _ := os.ReadFile(filepath.Join(dir, "log"))
-			if err := os.WriteFile(filepath.Join(dir, "log"), fmt.Append(before, r.Status.Node, " "), 0o600); err != nil {
+			err := os.WriteFile(filepath.Join(dir, "log"), fmt.Append(before, r.Status.Node, " "), 0o600)
+			if err != nil {
 				return err
 			}
 		}
@@ -56,12 +57,18 @@ func logRun(ctx context.Context, r cluster.Running) error {
 }
 
 func (a *array) runCluster(inMemory bool, configure func(node string) csi.Config, test func(*lab)) {
-	cfg := cluster.LocalConfig{Nodes: len(a.servers), Workers: len(a.workers), InMemory: inMemory, Node: cluster.Config{Run: logRun}, Configure: func(c *cluster.Config) {
-		c.Addons = []cluster.Addon{csi.Addon(configure(c.Name))}
-		if a.storesOnDisk && slices.Contains(a.servers, c.Name) {
-			c.Tune = func(p *cluster.Parts) { p.Store.FS = nil }
-		}
-	}}
+	cfg := cluster.LocalConfig{
+		Nodes:    len(a.servers),
+		Workers:  len(a.workers),
+		InMemory: inMemory,
+		Node:     cluster.Config{Run: logRun},
+		Configure: func(c *cluster.Config) {
+			c.Addons = []cluster.Addon{csi.Addon(configure(c.Name))}
+			if a.storesOnDisk && slices.Contains(a.servers, c.Name) {
+				c.Tune = func(p *cluster.Parts) { p.Store.FS = nil }
+			}
+		},
+	}
 	if os.Getenv("CLUSTERPARTS_LOG") != "" {
 		cfg.Node.Logger = slog.New(slog.NewTextHandler(a.t.Output(), nil))
 	}
@@ -75,7 +82,11 @@ func (a *array) runCluster(inMemory bool, configure func(node string) csi.Config
 		}
 	}()
 	l := &lab{c, a, a.t.Context(), c.Node("n1")}
-	l.check(l.n.StorageClasses.Put(l.ctx, "disks", workload.StorageClass{Default: true, Provisioner: driverName, Expandable: true}))
+	l.check(l.n.StorageClasses.Put(l.ctx, "disks", workload.StorageClass{
+		Default:     true,
+		Provisioner: driverName,
+		Expandable:  true,
+	}))
 	test(l)
 }
 
@@ -138,9 +149,16 @@ func (l *lab) volume() workload.PersistentVolume {
 func (l *lab) putDatabase(nodes ...string) {
 	l.t.Helper()
 	for _, name := range slices.Concat(l.servers, l.workers) {
-		l.check(l.n.Nodes.Update(l.ctx, name, func(i *cluster.NodeInfo) error { i.Cordoned = !slices.Contains(nodes, name); return nil }))
+		l.check(l.n.Nodes.Update(l.ctx, name, func(i *cluster.NodeInfo) error {
+			i.Cordoned = !slices.Contains(nodes, name)
+			return nil
+		}))
 	}
-	l.check(l.n.Sets.Put(l.ctx, "default/db", workload.Set{Kind: workload.StatefulSet, Replicas: 1, Claims: []workload.Claim{{Name: "data", Size: 100}}}))
+	l.check(l.n.Sets.Put(l.ctx, "default/db", workload.Set{
+		Kind:     workload.StatefulSet,
+		Replicas: 1,
+		Claims:   []workload.Claim{{Name: "data", Size: 100}},
+	}))
 }
 
 func (l *lab) awaitDatabase(node string) {
@@ -216,17 +234,27 @@ func (l *lab) liveAWholeLife() {
 func TestPodMovesWithItsData(t *testing.T) {
 	simulate(t, func(a *array) { a.secret = "open" }, func(l *lab) {
 		parameters := map[string]string{"type": "fast", "csi.storage.k8s.io/fstype": "xfs"}
-		for _, use := range []string{"provisioner", "controller-publish", "controller-expand", "node-stage", "node-publish", "node-expand"} {
-			parameters["csi.storage.k8s.io/"+use+"-secret-name"], parameters["csi.storage.k8s.io/"+use+"-secret-namespace"] = "array", "${pvc.namespace}"
+		for _, use := range []string{
+			"provisioner", "controller-publish", "controller-expand", "node-stage", "node-publish", "node-expand",
+		} {
+			parameters["csi.storage.k8s.io/"+use+"-secret-name"] = "array"
+			parameters["csi.storage.k8s.io/"+use+"-secret-namespace"] = "${pvc.namespace}"
 		}
-		l.check(l.n.StorageClasses.Update(l.ctx, "disks", func(c *workload.StorageClass) error { c.Parameters = parameters; return nil }))
+		l.check(l.n.StorageClasses.Update(l.ctx, "disks", func(c *workload.StorageClass) error {
+			c.Parameters = parameters
+			return nil
+		}))
 		l.putDatabase("n2")
-		l.await("the pod names the Secret", func() bool { return strings.Contains(l.pod("db-0").Message, "Secret default/array") })
+		l.await("the pod names the Secret", func() bool {
+			return strings.Contains(l.pod("db-0").Message, "Secret default/array")
+		})
 		l.check(l.n.Secrets.Put(l.ctx, "default/array", cluster.Secret{Data: map[string][]byte{"key": []byte("open")}}))
 		l.liveAWholeLife()
-		const use, leave = "ControllerPublishVolume NodeStageVolume NodePublishVolume ", "NodeUnpublishVolume NodeUnstageVolume ControllerUnpublishVolume "
+		const use, leave = "ControllerPublishVolume NodeStageVolume NodePublishVolume ",
+			"NodeUnpublishVolume NodeUnstageVolume ControllerUnpublishVolume "
 		l.locked(func() {
-			want := "CreateVolume " + use + "ControllerExpandVolume NodeExpandVolume " + leave + use + leave + "DeleteVolume"
+			want := "CreateVolume " + use + "ControllerExpandVolume NodeExpandVolume " + leave + use + leave +
+				"DeleteVolume"
 			l.require(strings.Join(l.calls, " ") == want, "the calls are %v", l.calls)
 		})
 	})
@@ -259,9 +287,13 @@ func TestCallsThatFailOrSeemToAreRepeated(t *testing.T) {
 }
 
 func TestVolumeWhoseCreationSeemedToFailIsDeleted(t *testing.T) {
-	simulate(t, func(a *array) { a.fault = func(string) (codes.Code, bool) { return codes.Unavailable, true } }, func(l *lab) {
+	simulate(t, func(a *array) {
+		a.fault = func(string) (codes.Code, bool) { return codes.Unavailable, true }
+	}, func(l *lab) {
 		l.putDatabase("n2")
-		l.await("the pod has the driver's error", func() bool { return strings.Contains(l.pod("db-0").Message, "planted fault") })
+		l.await("the pod has the driver's error", func() bool {
+			return strings.Contains(l.pod("db-0").Message, "planted fault")
+		})
 		l.check(l.n.Sets.Delete(l.ctx, "default/db"))
 		l.check(l.n.Claims.Delete(l.ctx, claimKey))
 		time.Sleep(time.Minute)
@@ -310,7 +342,12 @@ func TestPodsShareAVolumeOnlyAsItsModeAllows(t *testing.T) {
 			time.Sleep(time.Second) // all drivers have answered
 			l.check(l.n.Claims.Put(l.ctx, claimKey, workload.Claim{Size: 1, Modes: mode}))
 			// Until its first pod has had it made, it is not known where a volume can be reached.
-			set := workload.Set{Kind: workload.StatefulSet, Unordered: mode == workload.ReadWriteOnce, Replicas: 8, Pod: workload.Pod{Claims: []string{"data-db-0"}}}
+			set := workload.Set{
+				Kind:      workload.StatefulSet,
+				Unordered: mode == workload.ReadWriteOnce,
+				Replicas:  8,
+				Pod:       workload.Pod{Claims: []string{"data-db-0"}},
+			}
 			l.check(l.n.Sets.Put(l.ctx, "default/db", set))
 			nodes := map[string]bool{}
 			for i := range 8 {
@@ -326,7 +363,9 @@ func TestPodsShareAVolumeOnlyAsItsModeAllows(t *testing.T) {
 }
 
 func TestPodStaysInTheZoneOfItsVolume(t *testing.T) {
-	simulate(t, func(a *array) { a.zones = map[string]string{"n1": "a", "n2": "a", "n3": "b", "n4": "b"} }, func(l *lab) {
+	simulate(t, func(a *array) {
+		a.zones = map[string]string{"n1": "a", "n2": "a", "n3": "b", "n4": "b"}
+	}, func(l *lab) {
 		l.putDatabase("n3")
 		l.awaitDatabase("n3")
 		l.putDatabase("n1", "n2")
@@ -340,7 +379,11 @@ func TestPodStaysInTheZoneOfItsVolume(t *testing.T) {
 
 		// The driver allows a node three volumes.
 		l.putDatabase("n4")
-		l.check(l.n.Sets.Put(l.ctx, "default/s", workload.Set{Kind: workload.StatefulSet, Replicas: 3, Claims: []workload.Claim{{Name: "d", Size: 1}}}))
+		l.check(l.n.Sets.Put(l.ctx, "default/s", workload.Set{
+			Kind:     workload.StatefulSet,
+			Replicas: 3,
+			Claims:   []workload.Claim{{Name: "d", Size: 1}},
+		}))
 		time.Sleep(30 * time.Second)
 		if !l.pod("s-1").Ready || l.pod("s-2").Node != "" {
 			t.Errorf("the third has %+v, and the fourth %+v", l.pod("s-1"), l.pod("s-2"))
@@ -360,7 +403,9 @@ func TestImmediateClassOfADriverPerNode(t *testing.T) {
 		l.putDatabase(nodeNames...)
 		l.awaitDatabase("n3")
 		l.resize(200)
-		l.await("it waits to be detached", func() bool { return strings.Contains(l.volume().Status.Message, "no pod has it attached") })
+		l.await("it waits to be detached", func() bool {
+			return strings.Contains(l.volume().Status.Message, "no pod has it attached")
+		})
 		l.check(l.n.Sets.Delete(l.ctx, "default/db"))
 		l.await("the device has grown", func() bool { return l.volume().Status.DeviceSize == 200 })
 		l.putDatabase(nodeNames...)
@@ -383,9 +428,11 @@ func TestRestartedNodeKeepsItsMountsAndClearsThem(t *testing.T) {
 
 func TestInvalidConfig(t *testing.T) {
 	for path, cfg := range map[string]csi.Config{
-		"Drivers": {}, "Drivers[0].Socket": {Drivers: []csi.Driver{{}}}, "Drivers[1].Socket": {Drivers: []csi.Driver{{Socket: "a"}, {Socket: "a"}}},
-		"Drivers[0].Name": {Drivers: []csi.Driver{{Socket: "a", Name: "a/b"}}},
-		"Timeout":         {Drivers: []csi.Driver{{Socket: "a"}}, Timeout: 30},
+		"Drivers":           {},
+		"Drivers[0].Socket": {Drivers: []csi.Driver{{}}},
+		"Drivers[1].Socket": {Drivers: []csi.Driver{{Socket: "a"}, {Socket: "a"}}},
+		"Drivers[0].Name":   {Drivers: []csi.Driver{{Socket: "a", Name: "a/b"}}},
+		"Timeout":           {Drivers: []csi.Driver{{Socket: "a"}}, Timeout: 30},
 	} {
 		_, err := cluster.Open(cluster.Config{Name: "a", Dir: t.TempDir(), Addons: []cluster.Addon{csi.Addon(cfg)}})
 		if field, ok := errors.AsType[*clusterparts.FieldError](err); !ok || field.Path != path {

@@ -25,7 +25,8 @@ const (
 	zoneKey    = "topology.example.com/zone"
 )
 
-// array is the storage behind a driver. It fails the test for each call that the specification does not allow at that point.
+// array is the storage behind a driver. It fails the test for each call that the specification does not allow at that
+// point.
 type array struct {
 	t   *testing.T
 	dir string
@@ -58,7 +59,14 @@ type disk struct {
 }
 
 func newArray(t *testing.T) *array {
-	return &array{t: t, servers: nodeNames, dir: t.TempDir(), disks: map[string]*disk{}, mount: os.Symlink, unmount: os.Remove}
+	return &array{
+		t:       t,
+		servers: nodeNames,
+		dir:     t.TempDir(),
+		disks:   map[string]*disk{},
+		mount:   os.Symlink,
+		unmount: os.Remove,
+	}
 }
 
 func (a *array) locked(f func()) {
@@ -70,7 +78,8 @@ func (a *array) locked(f func()) {
 // require is called under mu.
 func (a *array) require(holds bool, format string, args ...any) {
 	if !holds {
-		a.t.Errorf("the driver finds that %s, after %q", fmt.Sprintf(format, args...), a.calls[max(0, len(a.calls)-12):])
+		a.t.Errorf("the driver finds that %s, after %q",
+			fmt.Sprintf(format, args...), a.calls[max(0, len(a.calls)-12):])
 	}
 }
 
@@ -92,7 +101,9 @@ func (a *array) newServer(node string) *grpc.Server {
 	return s
 }
 
-func (d *driver) intercept(ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+func (d *driver) intercept(
+	ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler,
+) (any, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	method := path.Base(info.FullMethod)
@@ -127,10 +138,15 @@ func (d *driver) intercept(ctx context.Context, request any, info *grpc.UnarySer
 
 // requiredFields are by method, besides the VolumeId.
 var requiredFields = map[string][]string{
-	"CreateVolume": {"Name", "VolumeCapabilities"}, "ValidateVolumeCapabilities": {"VolumeCapabilities"},
-	"ControllerPublishVolume": {"NodeId", "VolumeCapability"}, "ControllerExpandVolume": {"CapacityRange"},
-	"NodeStageVolume": {"StagingTargetPath", "VolumeCapability"}, "NodeUnstageVolume": {"StagingTargetPath"},
-	"NodePublishVolume": {"TargetPath", "VolumeCapability"}, "NodeUnpublishVolume": {"TargetPath"}, "NodeExpandVolume": {"VolumePath"},
+	"CreateVolume":               {"Name", "VolumeCapabilities"},
+	"ValidateVolumeCapabilities": {"VolumeCapabilities"},
+	"ControllerPublishVolume":    {"NodeId", "VolumeCapability"},
+	"ControllerExpandVolume":     {"CapacityRange"},
+	"NodeStageVolume":            {"StagingTargetPath", "VolumeCapability"},
+	"NodeUnstageVolume":          {"StagingTargetPath"},
+	"NodePublishVolume":          {"TargetPath", "VolumeCapability"},
+	"NodeUnpublishVolume":        {"TargetPath"},
+	"NodeExpandVolume":           {"VolumePath"},
 }
 
 // checkRequest returns the error that the specification has for a request that is wrong in itself.
@@ -160,8 +176,12 @@ func (d *driver) checkRequest(method string, request any) error {
 	return nil
 }
 
-func (*driver) ValidateVolumeCapabilities(_ context.Context, r *spec.ValidateVolumeCapabilitiesRequest) (*spec.ValidateVolumeCapabilitiesResponse, error) {
-	return &spec.ValidateVolumeCapabilitiesResponse{Confirmed: &spec.ValidateVolumeCapabilitiesResponse_Confirmed{VolumeCapabilities: r.GetVolumeCapabilities()}}, nil
+func (*driver) ValidateVolumeCapabilities(
+	_ context.Context, r *spec.ValidateVolumeCapabilitiesRequest,
+) (*spec.ValidateVolumeCapabilitiesResponse, error) {
+	return &spec.ValidateVolumeCapabilitiesResponse{
+		Confirmed: &spec.ValidateVolumeCapabilitiesResponse_Confirmed{VolumeCapabilities: r.GetVolumeCapabilities()},
+	}, nil
 }
 
 func (*driver) Probe(context.Context, *spec.ProbeRequest) (*spec.ProbeResponse, error) {
@@ -172,34 +192,59 @@ func (*driver) GetPluginInfo(context.Context, *spec.GetPluginInfoRequest) (*spec
 	return &spec.GetPluginInfoResponse{Name: driverName, VendorVersion: "1"}, nil
 }
 
-func (d *driver) GetPluginCapabilities(context.Context, *spec.GetPluginCapabilitiesRequest) (*spec.GetPluginCapabilitiesResponse, error) {
+func (d *driver) GetPluginCapabilities(
+	context.Context, *spec.GetPluginCapabilitiesRequest,
+) (*spec.GetPluginCapabilitiesResponse, error) {
 	growth := spec.PluginCapability_VolumeExpansion_ONLINE
 	if d.growsOffline {
 		growth = spec.PluginCapability_VolumeExpansion_OFFLINE
 	}
-	all := []*spec.PluginCapability{{Type: &spec.PluginCapability_VolumeExpansion_{VolumeExpansion: &spec.PluginCapability_VolumeExpansion{Type: growth}}}}
-	for _, s := range []spec.PluginCapability_Service_Type{spec.PluginCapability_Service_CONTROLLER_SERVICE, spec.PluginCapability_Service_VOLUME_ACCESSIBILITY_CONSTRAINTS} {
-		all = append(all, &spec.PluginCapability{Type: &spec.PluginCapability_Service_{Service: &spec.PluginCapability_Service{Type: s}}})
+	all := []*spec.PluginCapability{
+		{
+			Type: &spec.PluginCapability_VolumeExpansion_{
+				VolumeExpansion: &spec.PluginCapability_VolumeExpansion{Type: growth},
+			},
+		},
+	}
+	for _, s := range []spec.PluginCapability_Service_Type{
+		spec.PluginCapability_Service_CONTROLLER_SERVICE,
+		spec.PluginCapability_Service_VOLUME_ACCESSIBILITY_CONSTRAINTS,
+	} {
+		all = append(all, &spec.PluginCapability{
+			Type: &spec.PluginCapability_Service_{Service: &spec.PluginCapability_Service{Type: s}},
+		})
 	}
 	return &spec.GetPluginCapabilitiesResponse{Capabilities: all}, nil
 }
 
-func (d *driver) ControllerGetCapabilities(context.Context, *spec.ControllerGetCapabilitiesRequest) (*spec.ControllerGetCapabilitiesResponse, error) {
-	types := []spec.ControllerServiceCapability_RPC_Type{spec.ControllerServiceCapability_RPC_CREATE_DELETE_VOLUME, spec.ControllerServiceCapability_RPC_EXPAND_VOLUME}
+func (d *driver) ControllerGetCapabilities(
+	context.Context, *spec.ControllerGetCapabilitiesRequest,
+) (*spec.ControllerGetCapabilitiesResponse, error) {
+	types := []spec.ControllerServiceCapability_RPC_Type{
+		spec.ControllerServiceCapability_RPC_CREATE_DELETE_VOLUME, spec.ControllerServiceCapability_RPC_EXPAND_VOLUME,
+	}
 	if !d.cannotAttach {
 		types = append(types, spec.ControllerServiceCapability_RPC_PUBLISH_UNPUBLISH_VOLUME)
 	}
 	reply := &spec.ControllerGetCapabilitiesResponse{}
 	for _, t := range types {
-		reply.Capabilities = append(reply.Capabilities, &spec.ControllerServiceCapability{Type: &spec.ControllerServiceCapability_Rpc{Rpc: &spec.ControllerServiceCapability_RPC{Type: t}}})
+		reply.Capabilities = append(reply.Capabilities, &spec.ControllerServiceCapability{
+			Type: &spec.ControllerServiceCapability_Rpc{Rpc: &spec.ControllerServiceCapability_RPC{Type: t}},
+		})
 	}
 	return reply, nil
 }
 
-func (*driver) NodeGetCapabilities(context.Context, *spec.NodeGetCapabilitiesRequest) (*spec.NodeGetCapabilitiesResponse, error) {
+func (*driver) NodeGetCapabilities(
+	context.Context, *spec.NodeGetCapabilitiesRequest,
+) (*spec.NodeGetCapabilitiesResponse, error) {
 	reply := &spec.NodeGetCapabilitiesResponse{}
-	for _, t := range []spec.NodeServiceCapability_RPC_Type{spec.NodeServiceCapability_RPC_STAGE_UNSTAGE_VOLUME, spec.NodeServiceCapability_RPC_EXPAND_VOLUME} {
-		reply.Capabilities = append(reply.Capabilities, &spec.NodeServiceCapability{Type: &spec.NodeServiceCapability_Rpc{Rpc: &spec.NodeServiceCapability_RPC{Type: t}}})
+	for _, t := range []spec.NodeServiceCapability_RPC_Type{
+		spec.NodeServiceCapability_RPC_STAGE_UNSTAGE_VOLUME, spec.NodeServiceCapability_RPC_EXPAND_VOLUME,
+	} {
+		reply.Capabilities = append(reply.Capabilities, &spec.NodeServiceCapability{
+			Type: &spec.NodeServiceCapability_Rpc{Rpc: &spec.NodeServiceCapability_RPC{Type: t}},
+		})
 	}
 	return reply, nil
 }
@@ -212,7 +257,11 @@ func topologyOf(zone string) *spec.Topology {
 }
 
 func (d *driver) NodeGetInfo(context.Context, *spec.NodeGetInfoRequest) (*spec.NodeGetInfoResponse, error) {
-	return &spec.NodeGetInfoResponse{NodeId: "id-" + d.node, AccessibleTopology: topologyOf(d.zones[d.node]), MaxVolumesPerNode: 3}, nil
+	return &spec.NodeGetInfoResponse{
+		NodeId:             "id-" + d.node,
+		AccessibleTopology: topologyOf(d.zones[d.node]),
+		MaxVolumesPerNode:  3,
+	}, nil
 }
 
 func (d *driver) CreateVolume(_ context.Context, r *spec.CreateVolumeRequest) (*spec.CreateVolumeResponse, error) {
@@ -220,7 +269,9 @@ func (d *driver) CreateVolume(_ context.Context, r *spec.CreateVolumeRequest) (*
 	if d.expectsInvalidRequests { // a client need not name any
 		zones = append(zones, topologyOf(d.zones[d.node]))
 	}
-	d.require(len(zones) > 0 && !slices.ContainsFunc(slices.Collect(maps.Keys(r.GetParameters())), func(k string) bool { return k != "type" }), "it is asked for %v", r)
+	d.require(len(zones) > 0 && !slices.ContainsFunc(slices.Collect(maps.Keys(r.GetParameters())), func(k string) bool {
+		return k != "type"
+	}), "it is asked for %v", r)
 	if d.disks[id] == nil {
 		size := r.GetCapacityRange().GetRequiredBytes()
 		d.disks[id] = &disk{
@@ -228,7 +279,12 @@ func (d *driver) CreateVolume(_ context.Context, r *spec.CreateVolumeRequest) (*
 			attached: map[string]bool{}, staged: map[string]string{}, published: map[string]map[string]bool{},
 		}
 	}
-	made := &spec.Volume{VolumeId: id, CapacityBytes: d.disks[id].size, VolumeContext: map[string]string{"of": id}, AccessibleTopology: []*spec.Topology{topologyOf(d.disks[id].zone)}}
+	made := &spec.Volume{
+		VolumeId:           id,
+		CapacityBytes:      d.disks[id].size,
+		VolumeContext:      map[string]string{"of": id},
+		AccessibleTopology: []*spec.Topology{topologyOf(d.disks[id].zone)},
+	}
 	return &spec.CreateVolumeResponse{Volume: made}, os.MkdirAll(filepath.Join(d.dir, id), 0o755)
 }
 
@@ -244,7 +300,9 @@ func isForOneNode(c *spec.VolumeCapability) bool {
 	return c.GetAccessMode().GetMode() == spec.VolumeCapability_AccessMode_SINGLE_NODE_WRITER
 }
 
-func (d *driver) ControllerPublishVolume(_ context.Context, r *spec.ControllerPublishVolumeRequest) (*spec.ControllerPublishVolumeResponse, error) {
+func (d *driver) ControllerPublishVolume(
+	_ context.Context, r *spec.ControllerPublishVolumeRequest,
+) (*spec.ControllerPublishVolumeResponse, error) {
 	v, node := d.disks[r.GetVolumeId()], r.GetNodeId()[len("id-"):]
 	v.attached[node] = true
 	d.require(len(v.attached) == 1 || !isForOneNode(r.GetVolumeCapability()), "a volume is attached to %v", v.attached)
@@ -252,7 +310,9 @@ func (d *driver) ControllerPublishVolume(_ context.Context, r *spec.ControllerPu
 	return &spec.ControllerPublishVolumeResponse{PublishContext: map[string]string{"device": node}}, nil
 }
 
-func (d *driver) ControllerUnpublishVolume(_ context.Context, r *spec.ControllerUnpublishVolumeRequest) (*spec.ControllerUnpublishVolumeResponse, error) {
+func (d *driver) ControllerUnpublishVolume(
+	_ context.Context, r *spec.ControllerUnpublishVolumeRequest,
+) (*spec.ControllerUnpublishVolumeResponse, error) {
 	v, node := d.disks[r.GetVolumeId()], r.GetNodeId()[len("id-"):]
 	if v == nil {
 		d.require(d.expectsInvalidRequests, "a volume is detached after it was deleted")
@@ -265,31 +325,41 @@ func (d *driver) ControllerUnpublishVolume(_ context.Context, r *spec.Controller
 	return &spec.ControllerUnpublishVolumeResponse{}, nil
 }
 
-func (d *driver) ControllerExpandVolume(_ context.Context, r *spec.ControllerExpandVolumeRequest) (*spec.ControllerExpandVolumeResponse, error) {
+func (d *driver) ControllerExpandVolume(
+	_ context.Context, r *spec.ControllerExpandVolumeRequest,
+) (*spec.ControllerExpandVolumeResponse, error) {
 	v := d.disks[r.GetVolumeId()]
 	d.require(!d.growsOffline || len(v.attached) == 0, "an attached volume is grown")
 	v.size = r.GetCapacityRange().GetRequiredBytes()
 	return &spec.ControllerExpandVolumeResponse{CapacityBytes: v.size, NodeExpansionRequired: true}, nil
 }
 
-func (d *driver) NodeStageVolume(_ context.Context, r *spec.NodeStageVolumeRequest) (*spec.NodeStageVolumeResponse, error) {
+func (d *driver) NodeStageVolume(
+	_ context.Context, r *spec.NodeStageVolumeRequest,
+) (*spec.NodeStageVolumeResponse, error) {
 	v := d.disks[r.GetVolumeId()]
 	_, err := os.Stat(r.GetStagingTargetPath())
 	d.require(err == nil && r.GetVolumeContext()["of"] == r.GetVolumeId(), "it is asked for %v: %v", r, err)
-	d.require(d.cannotAttach || v.attached[d.node] && r.GetPublishContext()["device"] == d.node, "%s stages what is not attached", d.node)
+	d.require(d.cannotAttach || v.attached[d.node] && r.GetPublishContext()["device"] == d.node,
+		"%s stages what is not attached", d.node)
 	v.staged[d.node] = r.GetStagingTargetPath()
-	d.require(!d.cannotAttach || len(v.staged) == 1 || !isForOneNode(r.GetVolumeCapability()), "a volume is staged on %v", v.staged)
+	d.require(!d.cannotAttach || len(v.staged) == 1 || !isForOneNode(r.GetVolumeCapability()),
+		"a volume is staged on %v", v.staged)
 	return &spec.NodeStageVolumeResponse{}, nil
 }
 
-func (d *driver) NodeUnstageVolume(_ context.Context, r *spec.NodeUnstageVolumeRequest) (*spec.NodeUnstageVolumeResponse, error) {
+func (d *driver) NodeUnstageVolume(
+	_ context.Context, r *spec.NodeUnstageVolumeRequest,
+) (*spec.NodeUnstageVolumeResponse, error) {
 	v := d.disks[r.GetVolumeId()]
 	d.require(len(v.published[d.node]) == 0, "%s unstages what is published", d.node)
 	delete(v.staged, d.node)
 	return &spec.NodeUnstageVolumeResponse{}, nil
 }
 
-func (d *driver) NodePublishVolume(_ context.Context, r *spec.NodePublishVolumeRequest) (*spec.NodePublishVolumeResponse, error) {
+func (d *driver) NodePublishVolume(
+	_ context.Context, r *spec.NodePublishVolumeRequest,
+) (*spec.NodePublishVolumeResponse, error) {
 	v := d.disks[r.GetVolumeId()]
 	d.require(v.staged[d.node] == r.GetStagingTargetPath(), "%s publishes what is not staged", d.node)
 	if v.published[d.node][r.GetTargetPath()] {
@@ -302,7 +372,9 @@ func (d *driver) NodePublishVolume(_ context.Context, r *spec.NodePublishVolumeR
 	return &spec.NodePublishVolumeResponse{}, d.mount(filepath.Join(d.dir, r.GetVolumeId()), r.GetTargetPath())
 }
 
-func (d *driver) NodeUnpublishVolume(_ context.Context, r *spec.NodeUnpublishVolumeRequest) (_ *spec.NodeUnpublishVolumeResponse, err error) {
+func (d *driver) NodeUnpublishVolume(
+	_ context.Context, r *spec.NodeUnpublishVolumeRequest,
+) (_ *spec.NodeUnpublishVolumeResponse, err error) {
 	if paths := d.disks[r.GetVolumeId()].published[d.node]; paths[r.GetTargetPath()] {
 		delete(paths, r.GetTargetPath())
 		err = d.unmount(r.GetTargetPath())
@@ -310,7 +382,9 @@ func (d *driver) NodeUnpublishVolume(_ context.Context, r *spec.NodeUnpublishVol
 	return &spec.NodeUnpublishVolumeResponse{}, err
 }
 
-func (d *driver) NodeExpandVolume(_ context.Context, r *spec.NodeExpandVolumeRequest) (*spec.NodeExpandVolumeResponse, error) {
+func (d *driver) NodeExpandVolume(
+	_ context.Context, r *spec.NodeExpandVolumeRequest,
+) (*spec.NodeExpandVolumeResponse, error) {
 	v := d.disks[r.GetVolumeId()]
 	d.require(v.published[d.node][r.GetVolumePath()], "%s grows what is not published", d.node)
 	v.fsSize = v.size

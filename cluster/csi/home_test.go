@@ -9,7 +9,9 @@ import (
 
 func TestTaintedOrCordonedWorkerIsNoHome(t *testing.T) {
 	for name, i := range map[string]cluster.NodeInfo{
-		"open": {}, "cordoned": {Cordoned: true}, "tainted": {Taints: []scheduler.Taint{{Key: "edge", Effect: scheduler.NoSchedule}}},
+		"open":     {},
+		"cordoned": {Cordoned: true},
+		"tainted":  {Taints: []scheduler.Taint{{Key: "edge", Effect: scheduler.NoSchedule}}},
 	} {
 		i.Status = cluster.NodeStatus{Worker: true, State: cluster.Up}
 		if got := isOpenWorker(i); got != (name == "open") {

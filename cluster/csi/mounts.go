@@ -21,9 +21,9 @@ import (
 	spec "github.com/container-storage-interface/spec/lib/go/csi"
 )
 
-// volumeDir is what a node has of a volume. Each part is made before the driver is called and removed after, so whatever is there
-// may be mounted. Its volume.Record has all that unmounting needs, since the row may be gone by then. Without one nothing is mounted:
-// it precedes all mounts, and what loses it ends them too.
+// volumeDir is what a node has of a volume. Each part is made before the driver is called and removed after, so
+// whatever is there may be mounted. Its volume.Record has all that unmounting needs, since the row may be gone by then.
+// Without one nothing is mounted: it precedes all mounts, and what loses it ends them too.
 type volumeDir string
 
 func (d volumeDir) stage() string { return filepath.Join(string(d), "stage") }
@@ -92,15 +92,18 @@ func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVol
 	wasMounted := err == nil
 	boot, _ := os.ReadFile(d.bootFile(pod))
 	// A pod that restarts, or has outlived the node's program, needs neither the driver nor a majority.
-	if at := v.Status.Attachment(a.node.Name()); isUsable(at) && at.Since == before.Attachment().Since && len(boot) > 0 && string(boot) == bootid.Read() {
+	if at := v.Status.Attachment(a.node.Name()); isUsable(at) && at.Since == before.Attachment().Since &&
+		len(boot) > 0 && string(boot) == bootid.Read() {
 		return nil
 	}
 	p, err := a.awaitPlugin(ctx, v.Driver)
 	if err != nil {
 		return err
 	}
-	// No other node can have been given a volume of this machine's own, so a worker mounts it after a reboot without its servers.
-	if at := v.Status.Attachment(a.node.Name()); !p.PerNode || !wasMounted || !isUsable(at) || at.Since != before.Attachment().Since {
+	// No other node can have been given a volume of this machine's own, so a worker mounts it after a reboot without
+	// its servers.
+	if at := v.Status.Attachment(a.node.Name()); !p.PerNode || !wasMounted || !isUsable(at) ||
+		at.Since != before.Attachment().Since {
 		v, err = a.awaitAttachment(ctx, p, v.Name)
 		if err != nil {
 			return err
@@ -133,14 +136,15 @@ func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVol
 // awaitPlugin gives a driver that starts with its node a moment.
 func (a *addon) awaitPlugin(ctx context.Context, name string) (*plugin, error) {
 	for deadline := time.Now().Add(a.lease); ; {
-		if p, err := a.findPlugin(name); err == nil || time.Now().After(deadline) || !retry.Sleep(ctx, 50*time.Millisecond) {
+		p, err := a.findPlugin(name)
+		if err == nil || time.Now().After(deadline) || !retry.Sleep(ctx, 50*time.Millisecond) {
 			return p, err
 		}
 	}
 }
 
-// awaitAttachment returns the volume once this node may mount it. It gives up when the controller reports a failure, so that the pod's
-// status has that.
+// awaitAttachment returns the volume once this node may mount it. It gives up when the controller reports a failure, so
+// that the pod's status has that.
 func (a *addon) awaitAttachment(ctx context.Context, p *plugin, name string) (workload.PersistentVolume, error) {
 	patience := time.Now().Add(time.Second) // a message may be left from earlier
 	for wait := (retry.Backoff{First: 5 * time.Millisecond, Max: 250 * time.Millisecond}); ; {
@@ -169,7 +173,9 @@ func (p *plugin) stagingPath(d volumeDir) string {
 	return ""
 }
 
-func (a *addon) stageAndPublish(ctx context.Context, p *plugin, d volumeDir, v workload.PersistentVolume, pod string) error {
+func (a *addon) stageAndPublish(
+	ctx context.Context, p *plugin, d volumeDir, v workload.PersistentVolume, pod string,
+) error {
 	published, stage := v.Status.Attachment(a.node.Name()).Context, p.stagingPath(d)
 	if stage != "" {
 		secrets, err := a.readSecret(ctx, v, "node-stage")
@@ -189,8 +195,14 @@ func (a *addon) stageAndPublish(ctx context.Context, p *plugin, d volumeDir, v w
 		return err
 	}
 	_, err = p.node.NodePublishVolume(ctx, &spec.NodePublishVolumeRequest{
-		VolumeId: v.Handle, PublishContext: published, StagingTargetPath: stage, TargetPath: d.target(pod), VolumeCapability: p.capability(v),
-		Readonly: isReadOnly(v), VolumeContext: v.Attributes, Secrets: secrets,
+		VolumeId:          v.Handle,
+		PublishContext:    published,
+		StagingTargetPath: stage,
+		TargetPath:        d.target(pod),
+		VolumeCapability:  p.capability(v),
+		Readonly:          isReadOnly(v),
+		VolumeContext:     v.Attributes,
+		Secrets:           secrets,
 	})
 	return err
 }
@@ -202,15 +214,17 @@ func (a *addon) undo(ctx context.Context, p workload.Pod) (err error) {
 	}
 	for _, name := range listNames(a.dir) {
 		if exists(volumeDir(filepath.Join(a.dir, name)).user(p.Key())) {
-			err = errors.Join(err, a.withVolume(ctx, name, func(d volumeDir) error { return a.unmount(ctx, d, p.Key()) }))
+			err = errors.Join(err, a.withVolume(ctx, name, func(d volumeDir) error {
+				return a.unmount(ctx, d, p.Key())
+			}))
 			a.noteUnmount()
 		}
 	}
 	return err
 }
 
-// unmount takes the volume from one pod, and from the node if that was the last. The pod's directory goes last, so that its next Undo
-// repeats what has failed.
+// unmount takes the volume from one pod, and from the node if that was the last. The pod's directory goes last, so that
+// its next Undo repeats what has failed.
 func (a *addon) unmount(ctx context.Context, d volumeDir, pod string) error {
 	users := d.listUsers()
 	isLast := len(users) == 0 || len(users) == 1 && users[0] == poddir.Name(pod)
@@ -225,10 +239,16 @@ func (a *addon) unmount(ctx context.Context, d volumeDir, pod string) error {
 			return err
 		}
 		if exists(d.user(pod)) {
-			_, err = p.node.NodeUnpublishVolume(ctx, &spec.NodeUnpublishVolumeRequest{VolumeId: r.Volume.Handle, TargetPath: d.target(pod)})
+			_, err = p.node.NodeUnpublishVolume(ctx, &spec.NodeUnpublishVolumeRequest{
+				VolumeId:   r.Volume.Handle,
+				TargetPath: d.target(pod),
+			})
 		}
 		if ignoreMissing(err) == nil && isLast && exists(d.stage()) {
-			_, err = p.node.NodeUnstageVolume(ctx, &spec.NodeUnstageVolumeRequest{VolumeId: r.Volume.Handle, StagingTargetPath: d.stage()})
+			_, err = p.node.NodeUnstageVolume(ctx, &spec.NodeUnstageVolumeRequest{
+				VolumeId:          r.Volume.Handle,
+				StagingTargetPath: d.stage(),
+			})
 		}
 		if ignoreMissing(err) != nil {
 			return err

@@ -14,7 +14,8 @@ import (
 
 func (a *addon) noteUnmount() { chans.Signal(a.unmounted) }
 
-// tendMounts does on a node what no pod waits for: it gives up attachments, grows file systems, and clears what a crash has left.
+// tendMounts does on a node what no pod waits for: it gives up attachments, grows file systems, and clears what a crash
+// has left.
 func (a *addon) tendMounts(ctx context.Context, volumes *table.Cache[workload.PersistentVolume]) error {
 	if err := a.node.WaitReady(ctx); err != nil { // after a restore the node first tells the store what it has mounted
 		return err
@@ -43,7 +44,12 @@ func (a *addon) tendMounts(ctx context.Context, volumes *table.Cache[workload.Pe
 			return err
 		})
 		return after, err
-	}, table.ReconcileConfig{Workers: 16, MaxBackoff: 30 * time.Second, Logger: a.log, Also: []func(context.Context, func(string)) error{afterUnmounts}})
+	}, table.ReconcileConfig{
+		Workers:    16,
+		MaxBackoff: 30 * time.Second,
+		Logger:     a.log,
+		Also:       []func(context.Context, func(string)) error{afterUnmounts},
+	})
 }
 
 func (a *addon) tendMount(ctx context.Context, d volumeDir, v workload.PersistentVolume) (time.Duration, error) {
@@ -93,8 +99,12 @@ func (a *addon) expandFileSystem(ctx context.Context, d volumeDir, v workload.Pe
 	}
 	size := v.Status.DeviceSize
 	_, err = p.node.NodeExpandVolume(ctx, &spec.NodeExpandVolumeRequest{
-		VolumeId: v.Handle, VolumePath: d.target(pod), StagingTargetPath: p.stagingPath(d), CapacityRange: &spec.CapacityRange{RequiredBytes: size},
-		VolumeCapability: p.capability(v), Secrets: secrets,
+		VolumeId:          v.Handle,
+		VolumePath:        d.target(pod),
+		StagingTargetPath: p.stagingPath(d),
+		CapacityRange:     &spec.CapacityRange{RequiredBytes: size},
+		VolumeCapability:  p.capability(v),
+		Secrets:           secrets,
 	})
 	if err != nil {
 		return err

@@ -17,8 +17,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// connection dials for each call. Calls are rare and the socket is local; so a restarted driver is reached at once, and nothing is left
-// to close.
+// connection dials for each call. Calls are rare and the socket is local; so a restarted driver is reached at once, and
+// nothing is left to close.
 type connection struct {
 	dial    func(context.Context, string) (net.Conn, error)
 	timeout time.Duration
@@ -32,7 +32,8 @@ func (a *addon) connect(socket string) connection {
 func (c connection) Invoke(ctx context.Context, method string, request, reply any, opts ...grpc.CallOption) error {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	client, err := grpc.NewClient("passthrough:///localhost", grpc.WithContextDialer(c.dial), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	client, err := grpc.NewClient("passthrough:///localhost", grpc.WithContextDialer(c.dial),
+		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		return err
 	}
@@ -92,7 +93,9 @@ func inspectPlugin(ctx context.Context, c connection) (p *plugin, err error) {
 	if err != nil {
 		return nil, err
 	}
-	p.nodeID, p.topology, p.maxVolumes = info.GetNodeId(), info.GetAccessibleTopology().GetSegments(), info.GetMaxVolumesPerNode()
+	p.nodeID = info.GetNodeId()
+	p.topology = info.GetAccessibleTopology().GetSegments()
+	p.maxVolumes = info.GetMaxVolumesPerNode()
 	if p.nodeID == "" {
 		return nil, errors.New("NodeGetInfo has no node_id")
 	}
@@ -107,7 +110,8 @@ func (p *plugin) capability(v workload.PersistentVolume) *spec.VolumeCapability 
 	return capabilityOf(v, p.can[spec.NodeServiceCapability_RPC_SINGLE_NODE_MULTI_WRITER])
 }
 
-// capabilityOf says how a volume is used. countsWriters is whether the service knows the modes that tell one pod from several.
+// capabilityOf says how a volume is used. countsWriters is whether the service knows the modes that tell one pod from
+// several.
 func capabilityOf(v workload.PersistentVolume, countsWriters bool) *spec.VolumeCapability {
 	mode := spec.VolumeCapability_AccessMode_SINGLE_NODE_WRITER
 	switch modes := v.Status.Modes; {
@@ -122,7 +126,9 @@ func capabilityOf(v workload.PersistentVolume, countsWriters bool) *spec.VolumeC
 	}
 	return &spec.VolumeCapability{
 		AccessMode: &spec.VolumeCapability_AccessMode{Mode: mode},
-		AccessType: &spec.VolumeCapability_Mount{Mount: &spec.VolumeCapability_MountVolume{FsType: v.FSType, MountFlags: v.MountOptions}},
+		AccessType: &spec.VolumeCapability_Mount{
+			Mount: &spec.VolumeCapability_MountVolume{FsType: v.FSType, MountFlags: v.MountOptions},
+		},
 	}
 }
 
@@ -131,11 +137,14 @@ func isReadOnly(v workload.PersistentVolume) bool {
 	return v.ReadOnly || v.Status.Modes == workload.ReadOnlyMany
 }
 
-func (a *addon) readSecret(ctx context.Context, v workload.PersistentVolume, use string) (values map[string]string, err error) {
+func (a *addon) readSecret(
+	ctx context.Context, v workload.PersistentVolume, use string,
+) (values map[string]string, err error) {
 	if key := v.Secrets[use]; key != "" {
 		row, err := a.node.Share.Secrets.Get(ctx, key, raftstore.Local())
 		if err != nil {
-			return nil, fmt.Errorf("reading the Secret %s: %v", key, err) //nolint:errorlint // the volume is not what is missing
+			return nil, fmt.Errorf("reading the Secret %s: %v",
+				key, err) //nolint:errorlint // the volume is not what is missing
 		}
 		values = map[string]string{}
 		for name, value := range row.Value.Data {

@@ -35,7 +35,8 @@ func applyParameters(v workload.PersistentVolume) (workload.PersistentVolume, er
 		case name == "fstype":
 			v.FSType = given[key]
 		case isSecret:
-			v.Secrets[use] = expand(given[reservedPrefix+use+"-secret-namespace"] + "/" + given[reservedPrefix+use+"-secret-name"])
+			v.Secrets[use] = expand(given[reservedPrefix+use+"-secret-namespace"] + "/" +
+				given[reservedPrefix+use+"-secret-name"])
 		default:
 			return v, fmt.Errorf("its class has the unknown parameter %s", key)
 		}
@@ -43,7 +44,8 @@ func applyParameters(v workload.PersistentVolume) (workload.PersistentVolume, er
 	return v, v.Validate()
 }
 
-// create also makes a volume that is to be deleted, since an earlier call may have made it, and only the answer has its handle.
+// create also makes a volume that is to be deleted, since an earlier call may have made it, and only the answer has its
+// handle.
 func (c *controller) create(ctx context.Context, v workload.PersistentVolume) error {
 	v, refusal := applyParameters(v)
 	if !c.can[spec.ControllerServiceCapability_RPC_CREATE_DELETE_VOLUME] {
@@ -66,7 +68,10 @@ func (c *controller) create(ctx context.Context, v workload.PersistentVolume) er
 		return refusal
 	}
 	return c.store(ctx, v, func(stored *workload.PersistentVolume) {
-		stored.Handle, stored.Attributes, stored.FSType, stored.Secrets = made.GetVolumeId(), made.GetVolumeContext(), v.FSType, v.Secrets
+		stored.Handle = made.GetVolumeId()
+		stored.Attributes = made.GetVolumeContext()
+		stored.FSType = v.FSType
+		stored.Secrets = v.Secrets
 		stored.Status.Size = max(made.GetCapacityBytes(), v.Size)
 		if !c.plugin.PerNode {
 			stored.Node = ""
@@ -79,7 +84,9 @@ func (c *controller) create(ctx context.Context, v workload.PersistentVolume) er
 
 // isRefusal reports whether the driver has said that it has made nothing.
 func isRefusal(err error) bool {
-	return slices.Contains([]codes.Code{codes.InvalidArgument, codes.OutOfRange, codes.ResourceExhausted, codes.Unimplemented}, status.Code(err))
+	return slices.Contains([]codes.Code{
+		codes.InvalidArgument, codes.OutOfRange, codes.ResourceExhausted, codes.Unimplemented,
+	}, status.Code(err))
 }
 
 func (c *controller) callCreate(ctx context.Context, v workload.PersistentVolume) (_ *spec.Volume, err error) {
@@ -104,8 +111,11 @@ func (c *controller) callCreate(ctx context.Context, v workload.PersistentVolume
 	return reply.GetVolume(), err
 }
 
-// findTopologies returns those of the nodes that may have the volume: the one of its first pod, or else all that its class allows.
-func (c *controller) findTopologies(ctx context.Context, v workload.PersistentVolume) (*spec.TopologyRequirement, error) {
+// findTopologies returns those of the nodes that may have the volume: the one of its first pod, or else all that its
+// class allows.
+func (c *controller) findTopologies(
+	ctx context.Context, v workload.PersistentVolume,
+) (*spec.TopologyRequirement, error) {
 	var all []*spec.Topology
 	nodes := c.node.Nodes.All(ctx)
 	if v.Node != "" { // there may be thousands
@@ -121,7 +131,9 @@ func (c *controller) findTopologies(ctx context.Context, v workload.PersistentVo
 				segments[key] = value
 			}
 		}
-		isKnown := slices.ContainsFunc(all, func(t *spec.Topology) bool { return maps.Equal(t.GetSegments(), segments) })
+		isKnown := slices.ContainsFunc(all, func(t *spec.Topology) bool {
+			return maps.Equal(t.GetSegments(), segments)
+		})
 		if err == nil && len(segments) > 0 && !isKnown && reaches(row.Value, v) {
 			all = append(all, &spec.Topology{Segments: segments})
 		}
@@ -137,14 +149,20 @@ func (c *controller) findTopologies(ctx context.Context, v workload.PersistentVo
 
 func reaches(node cluster.NodeInfo, v workload.PersistentVolume) bool {
 	labels := node.AllLabels()
-	return slices.ContainsFunc(v.ForScheduler().Nodes, func(t scheduler.NodeTerm) bool { return t.Matches(node.Name, labels) })
+	return slices.ContainsFunc(v.ForScheduler().Nodes, func(t scheduler.NodeTerm) bool {
+		return t.Matches(node.Name, labels)
+	})
 }
 
 func termsOf(topologies []*spec.Topology) (terms []scheduler.NodeTerm) {
 	for _, t := range topologies {
 		var term scheduler.NodeTerm
 		for _, key := range slices.Sorted(maps.Keys(t.GetSegments())) {
-			term.Labels = append(term.Labels, clusterparts.Requirement{Key: key, Operator: clusterparts.OpIn, Values: []string{t.GetSegments()[key]}})
+			term.Labels = append(term.Labels, clusterparts.Requirement{
+				Key:      key,
+				Operator: clusterparts.OpIn,
+				Values:   []string{t.GetSegments()[key]},
+			})
 		}
 		if len(term.Labels) > 0 {
 			terms = append(terms, term)

@@ -39,7 +39,8 @@ func (l *lab) open(names ...string) {
 	for _, name := range names {
 		n, err := l.Start(name)
 		l.check(0, err)
-		if err = n.WaitReady(l.ctx); errors.Is(err, raftstore.ErrCluster) && n.Store == nil { // a worker has learnt of the restore
+		if err = n.WaitReady(l.ctx); errors.Is(err, raftstore.ErrCluster) && n.Store == nil {
+			// A worker has learnt of the restore.
 			<-n.Done()
 			l.open(name)
 			continue
@@ -81,7 +82,9 @@ func TestVolumeThatMovedAfterTheBackupIsNotMountedTwice(t *testing.T) {
 			l.moveDatabase("n3")
 			l.restore(backup)
 			l.open("n2", "n4")
-			l.await("the pod waits for n3", func() bool { return strings.Contains(l.pod("db-0").Message, "waits for node n3") })
+			l.await("the pod waits for n3", func() bool {
+				return strings.Contains(l.pod("db-0").Message, "waits for node n3")
+			})
 			l.open("n3")
 			l.awaitDatabase("n2")
 			l.deleteAll()
@@ -128,7 +131,10 @@ func TestMountThatTheBackupHasStays(t *testing.T) {
 
 func TestMountedVolumeThatTheBackupLacksGoesToItsClaim(t *testing.T) {
 	simulate(t, func(a *array) { a.storesOnDisk = true }, func(l *lab) {
-		l.check(l.n.StorageClasses.Update(l.ctx, "disks", func(c *workload.StorageClass) error { c.Immediate = true; return nil }))
+		l.check(l.n.StorageClasses.Update(l.ctx, "disks", func(c *workload.StorageClass) error {
+			c.Immediate = true
+			return nil
+		}))
 		backup := l.backUp()
 		l.putDatabase("n3")
 		l.awaitDatabase("n3")
@@ -163,13 +169,21 @@ func TestVolumeOfADeletedClaimIsNotHeldByThePodOfTheNext(t *testing.T) {
 		l.locked(func() { l.fault = failOnly("DeleteVolume") })
 		l.check(l.n.Claims.Delete(l.ctx, claimKey))
 		l.check(l.n.Pods.Delete(l.ctx, "default/db-0"))
-		l.await("the claim has a new volume", func() bool { return l.volume().Handle != "" && l.volume().Name != old.Name && l.pod("db-0").Ready })
-		l.check(l.n.PersistentVolumes.Report(l.ctx, old.Name, func(v *workload.PersistentVolume) error { // as if n2 were slow to let go
-			v.Status.Attachments = []workload.VolumeAttachment{{Node: "n2", NodeID: "id-n2", Attached: true, InUse: true}}
+		l.await("the claim has a new volume", func() bool {
+			return l.volume().Handle != "" && l.volume().Name != old.Name && l.pod("db-0").Ready
+		})
+		l.check(l.n.PersistentVolumes.Report(l.ctx, old.Name, func(v *workload.PersistentVolume) error {
+			// As if n2 were slow to let go.
+			v.Status.Attachments = []workload.VolumeAttachment{
+				{Node: "n2", NodeID: "id-n2", Attached: true, InUse: true},
+			}
 			return nil
 		}))
 		l.locked(func() { l.fault = nil })
-		l.await("the old volume is gone", func() bool { _, err := l.n.PersistentVolumes.Get(l.ctx, old.Name); return err != nil })
+		l.await("the old volume is gone", func() bool {
+			_, err := l.n.PersistentVolumes.Get(l.ctx, old.Name)
+			return err != nil
+		})
 		if log := l.readLog(); log != "n2 " {
 			t.Errorf("the new volume has %q", log)
 		}
@@ -187,7 +201,10 @@ func failOnly(failing string) func(string) (codes.Code, bool) {
 
 // Each call takes effect, and the node that has made it is cut off before it can store that.
 func TestNewControllerGoesOnInTheMiddleOfEachStep(t *testing.T) {
-	for _, step := range []string{"CreateVolume", "ControllerPublishVolume", "ControllerExpandVolume", "ControllerUnpublishVolume", "DeleteVolume"} {
+	for _, step := range []string{
+		"CreateVolume", "ControllerPublishVolume", "ControllerExpandVolume", "ControllerUnpublishVolume",
+		"DeleteVolume",
+	} {
 		simulate(t, func(a *array) { a.controllers = []string{"n2", "n3"} }, func(l *lab) {
 			cutOff := ""
 			l.locked(func() {

@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// The other tests trust their driver to keep to the specification, and to ask no more of its client. .ci/nightly builds csi-sanity.
+// The other tests trust their driver to keep to the specification, and to ask no more of its client. .ci/nightly builds
+// csi-sanity.
 func TestDriverOfTheTestsPassesSanity(t *testing.T) {
 	program := os.Getenv("CLUSTERPARTS_CSI_SANITY")
 	if program == "" {

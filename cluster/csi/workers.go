@@ -19,8 +19,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// A worker may not write a volume's handle, since it could name any disk. So a server that knows a driver to be PerNode calls the
-// worker's sockets itself. A connection begins with one of these bytes, the length of the driver's name, and that name.
+// A worker may not write a volume's handle, since it could name any disk. So a server that knows a driver to be PerNode
+// calls the worker's sockets itself. A connection begins with one of these bytes, the length of the driver's name, and
+// that name.
 const (
 	nodeService       = 'n'
 	controllerService = 'c'
@@ -94,10 +95,23 @@ func (a *addon) controlWorkers(ctx context.Context, d Driver, volumes *table.Cac
 		}
 		d.Name = a.nameAtSocket(d.Socket)
 	}
-	return duty.Lead(ctx, a.node.Store, workload.Prefix+"csi-workers/"+d.Name, a.lease, func(ctx context.Context, held *raftstore.Held) error {
-		w := &workersController{addon: a, driver: d.Name, volumes: volumes, fence: []raftstore.WriteOption{raftstore.If(held.Fence())}, busy: map[string]int{}}
-		return table.Reconcile(ctx, volumes, w.reconcileOnWorker, table.ReconcileConfig{Held: held, Workers: 64, Rate: 200, MaxBackoff: 30 * time.Second, Logger: a.log})
-	})
+	return duty.Lead(ctx, a.node.Store, workload.Prefix+"csi-workers/"+d.Name, a.lease,
+		func(ctx context.Context, held *raftstore.Held) error {
+			w := &workersController{
+				addon:   a,
+				driver:  d.Name,
+				volumes: volumes,
+				fence:   []raftstore.WriteOption{raftstore.If(held.Fence())},
+				busy:    map[string]int{},
+			}
+			return table.Reconcile(ctx, volumes, w.reconcileOnWorker, table.ReconcileConfig{
+				Held:       held,
+				Workers:    64,
+				Rate:       200,
+				MaxBackoff: 30 * time.Second,
+				Logger:     a.log,
+			})
+		})
 }
 
 func (a *addon) nameAtSocket(socket string) string {
@@ -125,7 +139,12 @@ func (w *workersController) reconcileOnWorker(ctx context.Context, name string) 
 	row, _ := w.volumes.Get(name)
 	v := row.Value
 	c := &controller{
-		addon: w.addon, home: v.Node, plugin: &plugin{Driver: Driver{PerNode: true}, name: w.driver}, volumes: w.volumes, fence: w.fence, rejoining: &w.rejoining,
+		addon:     w.addon,
+		home:      v.Node,
+		plugin:    &plugin{Driver: Driver{PerNode: true}, name: w.driver},
+		volumes:   w.volumes,
+		fence:     w.fence,
+		rejoining: &w.rejoining,
 	}
 	if !c.isOwn(v) || c.nextCall(v) == nil {
 		return 0, nil
@@ -155,7 +174,9 @@ func (w *workersController) reconcileOnWorker(ctx context.Context, name string) 
 }
 
 // findHome returns the node of a volume, or any worker that may have it, or zero.
-func (w *workersController) findHome(ctx context.Context, v workload.PersistentVolume) (home cluster.NodeInfo, _ error) {
+func (w *workersController) findHome(
+	ctx context.Context, v workload.PersistentVolume,
+) (home cluster.NodeInfo, _ error) {
 	if v.Node != "" {
 		row, err := w.node.Nodes.Get(ctx, v.Node, raftstore.Local())
 		return row.Value, ignoreNoRow(err)
@@ -175,7 +196,8 @@ func (w *workersController) findHome(ctx context.Context, v workload.PersistentV
 	return home, nil
 }
 
-// isOpenWorker is false for one that is tainted or cordoned: it may be less trusted, and would get the provisioner's Secret.
+// isOpenWorker is false for one that is tainted or cordoned: it may be less trusted, and would get the provisioner's
+// Secret.
 func isOpenWorker(i cluster.NodeInfo) bool {
 	n := i.ForScheduler()
 	return i.Status.Worker && i.Status.State == cluster.Up && !n.Unschedulable && len(n.Taints) == 0

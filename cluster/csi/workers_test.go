@@ -14,11 +14,19 @@ func withWorkers(a *array) { a.servers, a.workers = []string{"n1"}, []string{"w1
 // putSecrets gives each use a Secret of its name.
 func (l *lab) putSecrets() {
 	parameters := map[string]string{}
-	for _, use := range []string{"provisioner", "controller-publish", "controller-expand", "node-stage", "node-publish", "node-expand"} {
-		parameters["csi.storage.k8s.io/"+use+"-secret-name"], parameters["csi.storage.k8s.io/"+use+"-secret-namespace"] = use, "default"
-		l.check(l.n.Secrets.Put(l.ctx, "default/"+use, cluster.Secret{Data: map[string][]byte{"key": []byte(l.secret)}}))
+	for _, use := range []string{
+		"provisioner", "controller-publish", "controller-expand", "node-stage", "node-publish", "node-expand",
+	} {
+		parameters["csi.storage.k8s.io/"+use+"-secret-name"] = use
+		parameters["csi.storage.k8s.io/"+use+"-secret-namespace"] = "default"
+		l.check(l.n.Secrets.Put(l.ctx, "default/"+use, cluster.Secret{
+			Data: map[string][]byte{"key": []byte(l.secret)},
+		}))
 	}
-	l.check(l.n.StorageClasses.Update(l.ctx, "disks", func(c *workload.StorageClass) error { c.Parameters = parameters; return nil }))
+	l.check(l.n.StorageClasses.Update(l.ctx, "disks", func(c *workload.StorageClass) error {
+		c.Parameters = parameters
+		return nil
+	}))
 }
 
 func TestPodMovesWithItsDataAmongWorkers(t *testing.T) {
@@ -59,12 +67,18 @@ func TestDriverPerNodeOnWorkers(t *testing.T) {
 	for _, onlyOnWorkers := range []bool{false, true} {
 		simulate(t, func(a *array) {
 			withWorkers(a)
-			a.perNode, a.onlyOnWorkers, a.secret, a.zones = true, onlyOnWorkers, "open", map[string]string{"n1": "0", "w1": "1", "w2": "2"}
+			a.perNode = true
+			a.onlyOnWorkers = onlyOnWorkers
+			a.secret = "open"
+			a.zones = map[string]string{"n1": "0", "w1": "1", "w2": "2"}
 		}, func(l *lab) {
 			home := "w2"
 			l.putSecrets()
 			if onlyOnWorkers {
-				l.check(l.n.StorageClasses.Update(l.ctx, "disks", func(c *workload.StorageClass) error { c.Immediate = true; return nil }))
+				l.check(l.n.StorageClasses.Update(l.ctx, "disks", func(c *workload.StorageClass) error {
+					c.Immediate = true
+					return nil
+				}))
 				l.check(l.n.Claims.Put(l.ctx, claimKey, workload.Claim{Size: 100}))
 				l.await("the volume is made without a pod", func() bool { return l.volume().Handle != "" })
 				home = l.volume().Node
@@ -105,7 +119,9 @@ func TestVolumeThatMovedAmongWorkersAfterTheBackupIsNotMountedTwice(t *testing.T
 		l.moveDatabase("w2")
 		l.restore(backup)
 		l.open("w1")
-		l.await("the pod waits for w2", func() bool { return strings.Contains(l.pod("db-0").Message, "waits for node w2") })
+		l.await("the pod waits for w2", func() bool {
+			return strings.Contains(l.pod("db-0").Message, "waits for node w2")
+		})
 		l.open("w2")
 		l.awaitDatabase("w1")
 		l.deleteAll()

@@ -52,13 +52,17 @@ func (f *feeder) deleteChallenge(token string) {
 	f.serveChallenges()
 }
 
-// serveChallenges puts their routes before all others. Without any there is no hook, which would make each change translate all objects.
+// serveChallenges puts their routes before all others. Without any there is no hook, which would make each change
+// translate all objects.
 func (f *feeder) serveChallenges() {
 	var routes []gateway.Route
 	for _, token := range slices.Sorted(maps.Keys(f.challenges)) {
 		c := f.challenges[token]
 		routes = append(routes, gateway.Route{
-			Name: "acme/" + token, Hosts: []string{c.Host}, Matches: []gateway.Match{{Path: "/.well-known/acme-challenge/" + token}}, Handler: c,
+			Name:    "acme/" + token,
+			Hosts:   []string{c.Host},
+			Matches: []gateway.Match{{Path: "/.well-known/acme-challenge/" + token}},
+			Handler: c,
 		})
 	}
 	extend := f.options.ExtendSpec
@@ -104,7 +108,10 @@ func (i *issuer) loadAccountKey(ctx context.Context) (crypto.Signer, error) {
 	if errors.Is(err, raftstore.ErrNotFound) {
 		key, encoded, err := newKey()
 		if err == nil {
-			secret := state.Secret{Annotations: map[string]string{AnnotationIssuedBy: i.ACME.Directory}, Data: map[string][]byte{"tls.key": encoded}}
+			secret := state.Secret{
+				Annotations: map[string]string{AnnotationIssuedBy: i.ACME.Directory},
+				Data:        map[string][]byte{"tls.key": encoded},
+			}
 			_, err = i.node.Secrets.Put(ctx, name, secret, raftstore.IfAbsent())
 		}
 		return key, err
@@ -130,7 +137,13 @@ func (i *issuer) signIn(ctx context.Context) (*acme.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	client := &acme.Client{Key: key, DirectoryURL: i.ACME.Directory, HTTPClient: i.ACME.Client, UserAgent: "clusterparts", RetryBackoff: retryRequest}
+	client := &acme.Client{
+		Key:          key,
+		DirectoryURL: i.ACME.Directory,
+		HTTPClient:   i.ACME.Client,
+		UserAgent:    "clusterparts",
+		RetryBackoff: retryRequest,
+	}
 	wanted := &acme.Account{}
 	if i.ACME.Email != "" {
 		wanted.Contact = []string{"mailto:" + i.ACME.Email}
@@ -138,7 +151,8 @@ func (i *issuer) signIn(ctx context.Context) (*acme.Client, error) {
 	if i.ACME.KeyID != "" {
 		wanted.ExternalAccountBinding = &acme.ExternalAccountBinding{KID: i.ACME.KeyID, Key: i.ACME.MACKey}
 	}
-	if _, err := client.Register(ctx, wanted, acme.AcceptTOS); err != nil && !errors.Is(err, acme.ErrAccountAlreadyExists) {
+	if _, err := client.Register(ctx, wanted, acme.AcceptTOS); err != nil &&
+		!errors.Is(err, acme.ErrAccountAlreadyExists) {
 		return nil, fmt.Errorf("registering with the authority: %w", err)
 	}
 	i.account.client = client
@@ -204,7 +218,8 @@ func (i *issuer) proveControl(ctx context.Context, client *acme.Client, url stri
 		return fmt.Errorf("the authority offers no challenge http-01 for %s", host)
 	}
 	offered := authorization.Challenges[at]
-	if _, err := base64.RawURLEncoding.DecodeString(offered.Token); err != nil || len(offered.Token) > 200 || manifest.DNSSubdomain(host) != "" {
+	if _, err := base64.RawURLEncoding.DecodeString(offered.Token); err != nil || len(offered.Token) > 200 ||
+		manifest.DNSSubdomain(host) != "" {
 		return errors.New("the authority's challenge is malformed") // as a route it would spoil all others
 	}
 	answer, err := client.HTTP01ChallengeResponse(offered.Token)

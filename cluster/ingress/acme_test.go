@@ -37,7 +37,8 @@ func freeAddr(t *testing.T) string {
 	return l.Addr().String()
 }
 
-// startPebble returns an authority that finds each host on this machine, and asks it at a port, and the URL of its root.
+// startPebble returns an authority that finds each host on this machine, and asks it at a port, and the URL of its
+// root.
 func startPebble(t *testing.T, port int) (authority *ingress.ACME, root string) {
 	program, err := exec.LookPath("pebble")
 	if err != nil {
@@ -51,7 +52,12 @@ func startPebble(t *testing.T, port int) (authority *ingress.ACME, root string) 
 	go dns.ActivateAndServe(nil, socket, dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
 		reply := new(dns.Msg).SetReply(q)
 		if q.Question[0].Qtype == dns.TypeA {
-			reply.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: q.Question[0].Name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: net.IPv4(127, 0, 0, 1)}}
+			reply.Answer = []dns.RR{
+				&dns.A{
+					Hdr: dns.RR_Header{Name: q.Question[0].Name, Rrtype: dns.TypeA, Class: dns.ClassINET},
+					A:   net.IPv4(127, 0, 0, 1),
+				},
+			}
 		}
 		w.WriteMsg(reply)
 	}))
@@ -60,7 +66,12 @@ func startPebble(t *testing.T, port int) (authority *ingress.ACME, root string) 
 	key, _ := x509.MarshalPKCS8PrivateKey(donor.TLS.Certificates[0].PrivateKey)
 	api, management, dir := freeAddr(t), freeAddr(t), t.TempDir()
 	settings, _ := json.Marshal(map[string]any{"pebble": map[string]any{
-		"listenAddress": api, "managementListenAddress": management, "certificate": "cert", "privateKey": "key", "httpPort": port, "tlsPort": port,
+		"listenAddress":           api,
+		"managementListenAddress": management,
+		"certificate":             "cert",
+		"privateKey":              "key",
+		"httpPort":                port,
+		"tlsPort":                 port,
 	}})
 	for name, data := range map[string][]byte{
 		"cert": pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: donor.Certificate().Raw}),
@@ -76,7 +87,10 @@ func startPebble(t *testing.T, port int) (authority *ingress.ACME, root string) 
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { pebble.Process.Kill(); pebble.Wait() })
-	return &ingress.ACME{Directory: "https://" + api + "/dir", Client: donor.Client()}, "https://" + management + "/roots/0"
+	return &ingress.ACME{
+		Directory: "https://" + api + "/dir",
+		Client:    donor.Client(),
+	}, "https://" + management + "/roots/0"
 }
 
 // agedSecret passes for one of the authority, with a certificate that has an hour of its three left when it is due.
@@ -86,10 +100,14 @@ func agedSecret(l *lab, authority *ingress.ACME, due time.Time, hosts ...string)
 	certificate, err := x509.CreateCertificate(rand.Reader, template, template, public, key)
 	l.check(nil, err)
 	private, _ := x509.MarshalPKCS8PrivateKey(key)
-	return cluster.Secret{Type: "kubernetes.io/tls", Annotations: map[string]string{ingress.AnnotationIssuedBy: authority.Directory}, Data: map[string][]byte{
-		"tls.crt": pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate}),
-		"tls.key": pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}),
-	}}
+	return cluster.Secret{
+		Type:        "kubernetes.io/tls",
+		Annotations: map[string]string{ingress.AnnotationIssuedBy: authority.Directory},
+		Data: map[string][]byte{
+			"tls.crt": pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate}),
+			"tls.key": pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}),
+		},
+	}
 }
 
 func TestOneCertificateIsOrderedAndRenewedForAllGateways(t *testing.T) {
@@ -98,8 +116,10 @@ func TestOneCertificateIsOrderedAndRenewedForAllGateways(t *testing.T) {
 	}
 	var current atomic.Pointer[lab]
 	var turn atomic.Int64
-	front := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { // each of the authority's requests meets another gateway
-		r.Out.URL.Scheme, r.Out.URL.Host = "http", current.Load().gateway(fmt.Sprint("n", 1+turn.Add(1)%3)).Addrs()["http"].String()
+	front := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
+		// Each of the authority's requests meets another gateway.
+		r.Out.URL.Scheme = "http"
+		r.Out.URL.Host = current.Load().gateway(fmt.Sprint("n", 1+turn.Add(1)%3)).Addrs()["http"].String()
 		if r.Out.Host == "" || r.Out.Host[0] == 'x' {
 			r.Out.Host = "elsewhere.test"
 		}
@@ -133,7 +153,8 @@ func TestOneCertificateIsOrderedAndRenewedForAllGateways(t *testing.T) {
 				}
 				issued = 0
 				for _, n := range l.Nodes() {
-					c, err := tls.Dial("tcp", l.gateway(n.Name()).Addrs()["https"].String(), &tls.Config{ServerName: host, RootCAs: roots})
+					c, err := tls.Dial("tcp", l.gateway(n.Name()).Addrs()["https"].String(),
+						&tls.Config{ServerName: host, RootCAs: roots})
 					if err != nil {
 						return false
 					}
@@ -146,9 +167,17 @@ func TestOneCertificateIsOrderedAndRenewedForAllGateways(t *testing.T) {
 				l.Errorf("%d certificates were issued; want %d", issued, want)
 			}
 		}
-		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{Hosts: []string{"shop.test"}, Service: "web", ACME: true}))
+		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{
+			Hosts:   []string{"shop.test"},
+			Service: "web",
+			ACME:    true,
+		}))
 		expectIssued("shop.test", 1)
-		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{Hosts: []string{"shop.test", "www.shop.test"}, Service: "web", ACME: true}))
+		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{
+			Hosts:   []string{"shop.test", "www.shop.test"},
+			Service: "web",
+			ACME:    true,
+		}))
 		expectIssued("www.shop.test", 2)
 
 		due := time.Now().Add(2 * time.Second).Truncate(time.Second)
@@ -158,7 +187,11 @@ func TestOneCertificateIsOrderedAndRenewedForAllGateways(t *testing.T) {
 			l.Error("it was renewed before two thirds of its life")
 		}
 
-		l.check(l.n.Routes.Put(l.ctx, "default/astray", workload.Route{Hosts: []string{"x.test"}, Service: "web", ACME: true}))
+		l.check(l.n.Routes.Put(l.ctx, "default/astray", workload.Route{
+			Hosts:   []string{"x.test"},
+			Service: "web",
+			ACME:    true,
+		}))
 		l.awaitProblem("Route/default/astray", "ordering the certificate in Secret default/astray-tls")
 	})
 }

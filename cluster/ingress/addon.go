@@ -30,10 +30,11 @@ const (
 	challengePrefix = prefix + "challenges/" // by token
 )
 
-// Addon returns the addon "ingress". One value may be given to several nodes. The errors of cluster.Open are then joined
-// *clusterparts.FieldErrors for cfg, cluster.ErrNoStore, and that of a port that cannot be bound.
+// Addon returns the addon "ingress". One value may be given to several nodes. The errors of cluster.Open are then
+// joined *clusterparts.FieldErrors for cfg, cluster.ErrNoStore, and that of a port that cannot be bound.
 //
-// On a worker it is idle and binds no port, since a gateway reads all Secrets and services. The servers' gateways reach the pods there.
+// On a worker it is idle and binds no port, since a gateway reads all Secrets and services. The servers' gateways reach
+// the pods there.
 func Addon(cfg Config) cluster.Addon {
 	return cluster.Addon{Name: "ingress", Open: func(n *cluster.Node) (cluster.Attachment, error) {
 		a, err := open(cfg, n)
@@ -48,7 +49,13 @@ func (a *addon) attachment() cluster.Attachment {
 	if a.node.Store == nil {
 		return cluster.Attachment{Stats: a.stats}
 	}
-	return cluster.Attachment{Run: a.run, WaitRevision: a.waitRevision, Shutdown: a.shutdown, Stats: a.stats, Close: a.close}
+	return cluster.Attachment{
+		Run:          a.run,
+		WaitRevision: a.waitRevision,
+		Shutdown:     a.shutdown,
+		Stats:        a.stats,
+		Close:        a.close,
+	}
 }
 
 // Stats is the addon's entry in cluster.Stats.
@@ -89,7 +96,13 @@ func open(cfg Config, n *cluster.Node) (*addon, error) {
 	if n.Store == nil || n.Endpoints == nil {
 		return nil, fmt.Errorf("ingress: it needs the node's store and endpoints: %w", cluster.ErrNoStore)
 	}
-	return &addon{Config: cfg, node: n, endpoints: n.Endpoints.Watch, log: log, ttl: timing.For(own.Failover).Lease}, cfg.tryOut()
+	return &addon{
+		Config:    cfg,
+		node:      n,
+		endpoints: n.Endpoints.Watch,
+		log:       log,
+		ttl:       timing.For(own.Failover).Lease,
+	}, cfg.tryOut()
 }
 
 func (a *addon) run(ctx context.Context) error {

@@ -23,7 +23,8 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway/kube"
 )
 
-// anyGateway stands in the controller's statuses for the addresses of the cluster's gateways, which only the leader knows.
+// anyGateway stands in the controller's statuses for the addresses of the cluster's gateways, which only the leader
+// knows.
 const anyGateway = "gateways.invalid"
 
 // retryInterval is for ports that another program has, and for Secrets whose key this node has yet to get.
@@ -64,9 +65,18 @@ func (e entry) Key() string { return e.key }
 
 func newFeeder(a *addon, g *gateway.Gateway) (f *feeder, err error) {
 	f = &feeder{
-		addon: a, gateway: g, options: a.Options, synced: make(chan struct{}, 1), serviceChanged: make(chan struct{}, 1), isDirty: true,
-		sources: map[string]*source{}, materials: map[string]kube.Object{}, services: map[string]clusterparts.Service{},
-		changedServices: map[string]bool{}, lockedSecrets: map[string]error{}, challenges: map[string]challenge{},
+		addon:           a,
+		gateway:         g,
+		options:         a.Options,
+		synced:          make(chan struct{}, 1),
+		serviceChanged:  make(chan struct{}, 1),
+		isDirty:         true,
+		sources:         map[string]*source{},
+		materials:       map[string]kube.Object{},
+		services:        map[string]clusterparts.Service{},
+		changedServices: map[string]bool{},
+		lockedSecrets:   map[string]error{},
+		challenges:      map[string]challenge{},
 	}
 	if len(f.options.Advertise) == 0 {
 		f.options.Advertise = []string{anyGateway}
@@ -81,7 +91,9 @@ func newFeeder(a *addon, g *gateway.Gateway) (f *feeder, err error) {
 	removeAs := func(kind string) func(string) { return func(key string) { f.deleteMaterial(kind + "/" + key) } }
 	n := a.node
 	f.addTable(n.RouteObjects.Prefix(), f.setRouteObject, f.deleteSource)
-	f.addTable(n.Routes.Prefix(), f.setRoute, func(key string) { f.deleteSource("Ingress/" + key + schema.RouteIngressSuffix) })
+	f.addTable(n.Routes.Prefix(), f.setRoute, func(key string) {
+		f.deleteSource("Ingress/" + key + schema.RouteIngressSuffix)
+	})
 	f.addTable(n.ConfigMaps.Prefix(), f.setConfigMap, removeAs("ConfigMap"))
 	f.addTable(n.Namespaces.Prefix(), f.setNamespace, removeAs("Namespace"))
 	f.addTable(n.Secrets.Prefix(), func(e entry) { f.loadSecret(e.key) }, f.loadSecret)
@@ -90,15 +102,20 @@ func newFeeder(a *addon, g *gateway.Gateway) (f *feeder, err error) {
 	return f, nil
 }
 
-// addTable watches the store itself, since only that can be asked for its progress; otherwise each round of the barrier would wait for it.
-// set and remove are called with mu.
+// addTable watches the store itself, since only that can be asked for its progress; otherwise each round of the barrier
+// would wait for it. set and remove are called with mu.
 func (f *feeder) addTable(prefix string, set func(entry), remove func(key string)) {
 	ask := make(chan struct{}, 1)
 	entries := func(ctx context.Context) iter.Seq2[clusterparts.Event[entry], error] {
 		return func(yield func(clusterparts.Event[entry], error) bool) {
 			for ev, err := range f.node.Store.Watch(ctx, raftstore.Range{Prefix: prefix}, raftstore.ProgressOn(ask)) {
 				key := strings.TrimPrefix(ev.Key, prefix)
-				if !yield(clusterparts.Event[entry]{Op: ev.Op, Key: key, Value: entry{key, ev.Value.Value}, Revision: ev.Revision}, err) {
+				if !yield(clusterparts.Event[entry]{
+					Op:       ev.Op,
+					Key:      key,
+					Value:    entry{key, ev.Value.Value},
+					Revision: ev.Revision,
+				}, err) {
 					return
 				}
 			}
@@ -162,7 +179,8 @@ func (f *feeder) retryFailures() {
 	}
 }
 
-// syncController needs mu. A failure, which comes from the application's hooks, holds up no pod: the gateway has the endpoints anyway.
+// syncController needs mu. A failure, which comes from the application's hooks, holds up no pod: the gateway has the
+// endpoints anyway.
 func (f *feeder) syncController() {
 	f.followDefaultPorts()
 	listeners := len(f.gateway.Addrs())
@@ -183,8 +201,10 @@ func (f *feeder) setService(s clusterparts.Service) error {
 	err := f.controller.SetService(s)
 	old, had := f.services[s.Key()]
 	s.Slices = nil
-	if !had || !slices.Equal(old.Ports, s.Ports) || old.ExternalName != s.ExternalName || !maps.Equal(old.Annotations, s.Annotations) ||
-		s.Key() == f.Service && (!slices.Equal(old.LoadBalancerIPs, s.LoadBalancerIPs) || !maps.Equal(old.Selector, s.Selector)) {
+	if !had || !slices.Equal(old.Ports, s.Ports) || old.ExternalName != s.ExternalName ||
+		!maps.Equal(old.Annotations, s.Annotations) ||
+		s.Key() == f.Service && (!slices.Equal(old.LoadBalancerIPs, s.LoadBalancerIPs) ||
+			!maps.Equal(old.Selector, s.Selector)) {
 		f.services[s.Key()] = s
 		f.noteService(s.Key())
 	}
@@ -220,7 +240,8 @@ func (f *feeder) deleteMaterial(key string) {
 	f.isDirty = true
 }
 
-// loadSecret takes a Secret as it is now. One that this node cannot read counts as missing, so that what it guards answers 500.
+// loadSecret takes a Secret as it is now. One that this node cannot read counts as missing, so that what it guards
+// answers 500.
 func (f *feeder) loadSecret(key string) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second) // the read is local
 	defer cancel()
@@ -244,7 +265,8 @@ func (f *feeder) setConfigMap(e entry) {
 	var c state.ConfigMap
 	if json.Unmarshal(e.value, &c) == nil {
 		namespace, name, _ := strings.Cut(e.key, "/")
-		f.setMaterial(encodeManifest("v1", "ConfigMap", metadata{Namespace: namespace, Name: name, Labels: c.Labels}, "binaryData", c.Values()))
+		f.setMaterial(encodeManifest("v1", "ConfigMap", metadata{Namespace: namespace, Name: name, Labels: c.Labels},
+			"binaryData", c.Values()))
 	}
 }
 

@@ -22,11 +22,18 @@ func TestARouteIsServedEverywhereAndGoesWithItsOwner(t *testing.T) {
 	simulate(t, ingress.Config{}, func(l *lab) {
 		l.rollOut("1")
 		l.check(l.n.Store.Put(l.ctx, "/apps/shop", []byte("{}")))
-		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{Hosts: []string{"shop.test"}, Service: "web", Owner: "/apps/shop"}))
+		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{
+			Hosts:   []string{"shop.test"},
+			Service: "web",
+			Owner:   "/apps/shop",
+		}))
 		l.check(l.n.WaitServing(l.ctx, "Route", "default/shop"))
 		l.expectEverywhere("http://shop.test/", "200 1")
 		l.expectEverywhere("http://other.test/", "404")
-		countAddresses := func() int { s, _ := l.n.WaitServing(l.ctx, "Route", "default/shop"); return len(s.Addresses) }
+		countAddresses := func() int {
+			s, _ := l.n.WaitServing(l.ctx, "Route", "default/shop")
+			return len(s.Addresses)
+		}
 		l.eventually("it has three addresses", func() bool { return countAddresses() == 3 })
 		l.check(nil, l.Node("n3").Shutdown(l.ctx))
 		l.eventually("it has two addresses", func() bool { return countAddresses() == 2 })
@@ -40,8 +47,9 @@ func TestARouteIsServedEverywhereAndGoesWithItsOwner(t *testing.T) {
 	})
 }
 
-// The gateways hear of each change of endpoints later than the rest of their nodes. They would hide a stopped pod by trying another, so
-// retries count as failures. The network takes no time: a request that is on its way is a matter of StopDelay, not of the barrier.
+// The gateways hear of each change of endpoints later than the rest of their nodes. They would hide a stopped pod by
+// trying another, so retries count as failures. The network takes no time: a request that is on its way is a matter of
+// StopDelay, not of the barrier.
 func TestRollingUpdateFailsNoRequest(t *testing.T) { simulate(t, ingress.Config{}, rollUnderLoad) }
 
 func TestRollingUpdateOnWorkersFailsNoRequest(t *testing.T) {
@@ -103,10 +111,12 @@ func TestTheStatusOfAnIngressSaysWhyItDoesNotServe(t *testing.T) {
 		l.apply(fmt.Sprintf(anIngress, "open", "", "nginx"))
 		l.apply(fmt.Sprintf(anIngress, "guarded", "konghq.com/plugins: key-auth", "nginx"))
 		l.apply(fmt.Sprintf(anIngress, "foreign", "", "internal"))
-		if s, err := l.n.WaitServing(l.ctx, "Ingress", "default/open"); err != nil || !strings.Contains(string(s.Kubernetes), `"ingress":[{"ip":`) {
+		if s, err := l.n.WaitServing(l.ctx, "Ingress", "default/open"); err != nil ||
+			!strings.Contains(string(s.Kubernetes), `"ingress":[{"ip":`) {
 			l.Errorf("%+v, %v", s, err)
 		}
-		if l.awaitProblem("Ingress/default/guarded", "konghq.com/plugins").Serving || l.awaitProblem("Ingress/default/foreign", `"internal"`).Serving {
+		if l.awaitProblem("Ingress/default/guarded", "konghq.com/plugins").Serving ||
+			l.awaitProblem("Ingress/default/foreign", `"internal"`).Serving {
 			l.Error("one of them is said to serve")
 		}
 		l.expectEverywhere("http://open.test/", "200 1")
@@ -133,7 +143,8 @@ func TestAnInvalidRouteKeepsItsLastVersionAlsoOnANewGateway(t *testing.T) {
 		l.awaitProblem("HTTPRoute/default/web", "does not exist")
 		l.apply(`{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: public},
   spec: {gatewayClassName: clusterparts, listeners: [{name: http, port: 80, protocol: HTTP, hostname: web.test}]}}`)
-		if s, err := l.n.WaitServing(l.ctx, "Gateway", "default/public"); err != nil || len(s.Addresses) == 0 || strings.Contains(string(s.Kubernetes), "invalid") {
+		if s, err := l.n.WaitServing(l.ctx, "Gateway", "default/public"); err != nil || len(s.Addresses) == 0 ||
+			strings.Contains(string(s.Kubernetes), "invalid") {
 			l.Errorf("%+v, %v", s, err)
 		}
 		l.check(l.n.WaitServing(l.ctx, "HTTPRoute", "default/web"))
@@ -188,7 +199,9 @@ func TestGatewaysAreTheEndpointsOfTheirService(t *testing.T) {
 	simulate(t, ingress.Config{Service: "default/gateways"}, func(l *lab) {
 		shared := netip.MustParseAddr("192.0.2.1")
 		l.check(l.n.Services.Put(l.ctx, "default/gateways", clusterparts.Service{
-			Type: clusterparts.TypeLoadBalancer, LoadBalancerIPs: []netip.Addr{shared}, Ports: []clusterparts.ServicePort{{Port: 80}},
+			Type:            clusterparts.TypeLoadBalancer,
+			LoadBalancerIPs: []netip.Addr{shared},
+			Ports:           []clusterparts.ServicePort{{Port: 80}},
 		}))
 		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{Service: "web"}))
 		listNodes := func() (nodes []string) {
@@ -209,7 +222,9 @@ func TestGatewaysAreTheEndpointsOfTheirService(t *testing.T) {
 		l.check(l.Start("n3"))
 		l.eventually("it is back", func() bool { return len(listNodes()) == 3 })
 		l.check(nil, l.Node("n2").Close())
-		l.eventually("a gateway that has died is no endpoint", func() bool { return !slices.Contains(listNodes(), "n2") })
+		l.eventually("a gateway that has died is no endpoint", func() bool {
+			return !slices.Contains(listNodes(), "n2")
+		})
 	})
 }
 
@@ -222,8 +237,13 @@ func TestTheStatusTellsALockedSecretFromAMissingOne(t *testing.T) {
 		l.check(nil, l.n.Secrets.RotateKey(l.ctx))
 		l.check(l.n.Store.Put(l.ctx, sealed.Key, sealed.Value)) // with a key that is gone
 
-		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{Hosts: []string{"shop.test"}, Service: "web", Secret: "keys"}))
-		l.apply(fmt.Sprintf(anIngress, "guarded", "nginx.ingress.kubernetes.io/auth-type: basic, nginx.ingress.kubernetes.io/auth-secret: keys", "nginx"))
+		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{
+			Hosts:   []string{"shop.test"},
+			Service: "web",
+			Secret:  "keys",
+		}))
+		l.apply(fmt.Sprintf(anIngress, "guarded",
+			"nginx.ingress.kubernetes.io/auth-type: basic, nginx.ingress.kubernetes.io/auth-secret: keys", "nginx"))
 		l.apply(`{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: edge}, spec: {gatewayClassName: clusterparts,
   listeners: [{name: https, port: 8443, protocol: HTTPS, tls: {certificateRefs: [{name: keys}]}}]}}`)
 		users := []string{"Route/default/shop", "Ingress/default/guarded", "Gateway/default/edge"}

@@ -23,7 +23,8 @@ import (
 
 const (
 	annotationACME = "kubernetes.io/tls-acme"
-	// AnnotationIssuedBy marks a Secret that the cluster has filled by ACME, and has the authority's directory. No other is replaced.
+	// AnnotationIssuedBy marks a Secret that the cluster has filled by ACME, and has the authority's directory. No
+	// other is replaced.
 	AnnotationIssuedBy = "clusterparts.github.io/issued-by"
 
 	ordersAtOnce = 4
@@ -56,7 +57,8 @@ func newIssuer(f *feeder, held *raftstore.Held) *issuer {
 	return &issuer{feeder: f, held: held, wake: make(chan struct{}, 1), orders: map[string]*order{}}
 }
 
-// collectRequests adds to wanted the hosts for which a valid object asks for certificates, by Secret. It returns the problems with them.
+// collectRequests adds to wanted the hosts for which a valid object asks for certificates, by Secret. It returns the
+// problems with them.
 func (i *issuer) collectRequests(o kube.Object, wanted map[string][]string) (problems []string) {
 	named := cmp.Or(o.Annotation("cert-manager.io/cluster-issuer"), o.Annotation("cert-manager.io/issuer"))
 	if named == "" && o.Annotation(annotationACME) != "true" {
@@ -129,7 +131,8 @@ func listSecretHosts(o kube.Object) map[string][]string {
 	}
 	for _, l := range written.Spec.Listeners {
 		for _, ref := range l.TLS.CertificateRefs {
-			if l.TLS.Mode != "Passthrough" && ref.Group == "" && cmp.Or(ref.Kind, "Secret") == "Secret" && cmp.Or(ref.Namespace, o.Namespace()) == o.Namespace() {
+			if l.TLS.Mode != "Passthrough" && ref.Group == "" && cmp.Or(ref.Kind, "Secret") == "Secret" &&
+				cmp.Or(ref.Namespace, o.Namespace()) == o.Namespace() {
 				add(ref.Name, l.Hostname)
 			}
 		}
@@ -200,7 +203,10 @@ func (i *issuer) startDueOrders(ctx context.Context, wg *sync.WaitGroup) (wait t
 			o.isBusy, o.due, room = true, time.Now(), room-1
 			wg.Go(func() {
 				var renewal time.Time
-				err := retry.CatchPanic(func() (err error) { renewal, err = i.ensureCertificate(ctx, secret, hosts); return err })
+				err := retry.CatchPanic(func() (err error) {
+					renewal, err = i.ensureCertificate(ctx, secret, hosts)
+					return err
+				})
 				if ctx.Err() == nil {
 					i.finishOrder(secret, o, renewal, err)
 				}
@@ -243,7 +249,8 @@ func (i *issuer) ensureCertificate(ctx context.Context, key string, hosts []stri
 	renewal = findRenewal(secret, hosts)
 	switch issuedBy := secret.Annotations[AnnotationIssuedBy]; {
 	case err == nil && issuedBy == "" && renewal.IsZero():
-		return renewal, fmt.Errorf("it does not cover %v, and is not replaced without the annotation %s", hosts, AnnotationIssuedBy)
+		return renewal, fmt.Errorf("it does not cover %v, and is not replaced without the annotation %s",
+			hosts, AnnotationIssuedBy)
 	case err == nil && issuedBy == "": // somebody else renews it
 		return time.Now().Add(24 * time.Hour), nil
 	case issuedBy == i.ACME.Directory && time.Now().Before(renewal):
@@ -256,13 +263,15 @@ func (i *issuer) ensureCertificate(ctx context.Context, key string, hosts []stri
 	if row.Revision == 0 {
 		secret = state.Secret{Type: "kubernetes.io/tls", Annotations: map[string]string{}}
 	}
-	secret.Annotations[AnnotationIssuedBy], secret.Data = i.ACME.Directory, map[string][]byte{"tls.crt": chain, "tls.key": private}
+	secret.Annotations[AnnotationIssuedBy] = i.ACME.Directory
+	secret.Data = map[string][]byte{"tls.crt": chain, "tls.key": private}
 	renewal = findRenewal(secret, hosts)
 	if !time.Now().Before(renewal) { // it would be ordered again at once, and for ever
 		return renewal, errors.New("the authority's certificate does not fit the order, or this node's clock is ahead")
 	}
 	_, err = i.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		if now, _ := i.node.Secrets.GetTx(tx, key); now.Revision != 0 && now.Value.Annotations[AnnotationIssuedBy] == "" {
+		now, _ := i.node.Secrets.GetTx(tx, key)
+		if now.Revision != 0 && now.Value.Annotations[AnnotationIssuedBy] == "" {
 			return errors.New("somebody else has put it meanwhile")
 		}
 		return i.node.Secrets.PutTx(tx, key, secret)
@@ -274,7 +283,8 @@ func (i *issuer) ensureCertificate(ctx context.Context, key string, hosts []stri
 	return renewal, err
 }
 
-// findRenewal returns the end of two thirds of the life of a Secret's certificate, or zero if it has none for all hosts.
+// findRenewal returns the end of two thirds of the life of a Secret's certificate, or zero if it has none for all
+// hosts.
 func findRenewal(s state.Secret, hosts []string) time.Time {
 	pair, err := tls.X509KeyPair(s.Data["tls.crt"], s.Data["tls.key"])
 	if err != nil {

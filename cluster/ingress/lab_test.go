@@ -50,7 +50,8 @@ func run(t *testing.T, local cluster.LocalConfig, cfg ingress.Config, test func(
 	defer func() { l.check(nil, l.Close()) }()
 	l.n = l.Node("n1")
 	l.check(l.n.Services.Put(ctx, "default/web", clusterparts.Service{
-		Selector: clusterparts.Labels{"app": "web"}, Ports: []clusterparts.ServicePort{{Name: "http", Port: 8000, TargetName: "http"}},
+		Selector: clusterparts.Labels{"app": "web"},
+		Ports:    []clusterparts.ServicePort{{Name: "http", Port: 8000, TargetName: "http"}},
 	}))
 	test(l)
 }
@@ -89,7 +90,8 @@ func (l *lab) eventually(what string, holds func() bool) {
 func (l *lab) rollOut(version string) {
 	l.Helper()
 	l.check(l.n.Sets.Put(l.ctx, "default/web", workload.Set{Replicas: 3, Pod: workload.Pod{
-		Labels: clusterparts.Labels{"app": "web", "version": version}, Ports: []clusterparts.PodPort{{Name: "http", Port: 8080}},
+		Labels:    clusterparts.Labels{"app": "web", "version": version},
+		Ports:     []clusterparts.PodPort{{Name: "http", Port: 8080}},
 		StopDelay: time.Millisecond,
 	}}))
 	l.check(l.n.Sets.Wait(l.ctx, "default/web"))
@@ -113,7 +115,8 @@ func (l *lab) awaitProblem(key, words string) (status workload.RouteStatus) {
 		if route, isRoute := strings.CutPrefix(key, "Route/"); isRoute {
 			row, _ := l.n.Routes.Get(l.ctx, route)
 			status = row.Value.Status
-		} else if row, err := l.n.RouteObjects.Get(l.ctx, key); err == nil && row.Value.Status.Generation == row.Value.Generation {
+		} else if row, err := l.n.RouteObjects.Get(l.ctx, key); err == nil &&
+			row.Value.Status.Generation == row.Value.Generation {
 			status = row.Value.Status
 		}
 	}

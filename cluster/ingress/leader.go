@@ -50,7 +50,8 @@ func (a *addon) lead(ctx context.Context, held *raftstore.Held) (err error) {
 		}
 		return clusterparts.ErrWatchEnded
 	})
-	g.Go(func() error { return retry.CatchPanic(func() error { return l.keepStatuses(ctx) }) }) // it calls the application's hooks
+	// It calls the application's hooks.
+	g.Go(func() error { return retry.CatchPanic(func() error { return l.keepStatuses(ctx) }) })
 	if a.ACME != nil {
 		g.Go(func() error { return l.issuer.run(ctx) })
 	}
@@ -69,7 +70,8 @@ func (l *leader) keepStatuses(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		pause := max(10*time.Millisecond, 4*time.Since(began)) // a report translates all objects, and holds up the feeder
+		// A report translates all objects, and holds up the feeder.
+		pause := max(10*time.Millisecond, 4*time.Since(began))
 		reports = slices.DeleteFunc(reports, report.isStored)
 		if len(reports) > 0 {
 			if err := l.node.WaitRevision(ctx, rev); err != nil {
@@ -99,7 +101,8 @@ type statusRow struct {
 
 // writeStatuses passes over a row that has changed, for which another report follows.
 func (l *leader) writeStatuses(ctx context.Context, reports []report) error {
-	objects, routes := table.New[statusRow](l.node.Store, l.node.RouteObjects.Prefix()), table.New[statusRow](l.node.Store, l.node.Routes.Prefix())
+	objects := table.New[statusRow](l.node.Store, l.node.RouteObjects.Prefix())
+	routes := table.New[statusRow](l.node.Store, l.node.Routes.Prefix())
 	_, err := l.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		for _, r := range reports {
 			rows := objects

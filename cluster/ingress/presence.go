@@ -33,7 +33,10 @@ func (a *addon) stayPresent(ctx context.Context) error {
 			f.mu.Lock()
 			service := f.services[a.Service]
 			f.mu.Unlock()
-			if _, err := a.node.Store.Update(ctx, func(tx *raftstore.Tx) error { return a.putPresence(tx, lease, service) }); err != nil {
+			_, err := a.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
+				return a.putPresence(tx, lease, service)
+			})
+			if err != nil {
 				return err
 			}
 			select {
@@ -48,23 +51,31 @@ func (a *addon) stayPresent(ctx context.Context) error {
 func (a *addon) putPresence(tx *raftstore.Tx, lease raftstore.LeaseID, service clusterparts.Service) error {
 	own, _ := a.node.Nodes.GetTx(tx, a.node.Name()) // a node that only watches has no row
 	addrs := own.Value.Status.Addrs
-	if bound := a.feeder.Load().gateway.Addr().Addr().Unmap(); len(a.Options.IngressListeners) > 0 && bound.IsValid() && !bound.IsUnspecified() {
+	bound := a.feeder.Load().gateway.Addr().Addr().Unmap()
+	if len(a.Options.IngressListeners) > 0 && bound.IsValid() && !bound.IsUnspecified() {
 		addrs = []netip.Addr{bound}
 	} else if len(addrs) == 0 {
 		addrs = []netip.Addr{a.node.Addr().Addr()}
 	}
-	err := errors.Join(a.deletePresence(tx), a.presences().PutTx(tx, a.node.Name(), presence{addrs}, raftstore.OnLease(lease)))
+	err := errors.Join(a.deletePresence(tx),
+		a.presences().PutTx(tx, a.node.Name(), presence{addrs}, raftstore.OnLease(lease)))
 	if service.Name == "" || len(service.Selector) > 0 {
 		return err
 	}
 	var ports []clusterparts.EndpointPort
 	for _, p := range service.Ports {
-		ports = append(ports, clusterparts.EndpointPort{Name: p.Name, Protocol: p.Protocol, Port: cmp.Or(p.TargetPort, p.Port)})
+		ports = append(ports, clusterparts.EndpointPort{
+			Name:     p.Name,
+			Protocol: p.Protocol,
+			Port:     cmp.Or(p.TargetPort, p.Port),
+		})
 	}
 	for _, addr := range addrs {
 		refused := a.node.Slices.PutTx(tx, a.sliceKey(addr.Is6()), clusterparts.EndpointSlice{
 			Service: service.Name, ManagedBy: "ingress.clusterparts.github.io", IPv6: addr.Is6(), Ports: ports,
-			Endpoints: []clusterparts.Endpoint{{Addr: addr, Node: a.node.Name(), Zone: a.Gateway.Zone, Ready: true, Serving: true}},
+			Endpoints: []clusterparts.Endpoint{
+				{Addr: addr, Node: a.node.Name(), Zone: a.Gateway.Zone, Ready: true, Serving: true},
+			},
 		}, raftstore.OnLease(lease))
 		if refused != nil {
 			a.log.Warn("the gateway cannot be an endpoint", "service", a.Service, "error", refused)

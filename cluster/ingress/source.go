@@ -43,12 +43,14 @@ type metadata struct {
 type members = map[string]any
 
 func encodeManifest(apiVersion, kind string, meta metadata, field string, body any) []byte {
-	data, _ := json.Marshal(members{"apiVersion": apiVersion, "kind": kind, "metadata": meta, field: body}) // it was all decoded from JSON
+	// It was all decoded from JSON.
+	data, _ := json.Marshal(members{"apiVersion": apiVersion, "kind": kind, "metadata": meta, field: body})
 	return data
 }
 
 func classManifest(name, controller string) []byte {
-	return encodeManifest("networking.k8s.io/v1", "IngressClass", metadata{Name: name}, "spec", members{"controller": controller})
+	return encodeManifest("networking.k8s.io/v1", "IngressClass", metadata{Name: name},
+		"spec", members{"controller": controller})
 }
 
 func (f *feeder) setRouteObject(e entry) {
@@ -59,7 +61,10 @@ func (f *feeder) setRouteObject(e entry) {
 	}
 	meta := metadata{o.Namespace, o.Name, o.Labels, o.Annotations, o.Created, o.Generation}
 	f.setSource(e.key, &source{
-		rowKey: e.key, RouteVersion: o.RouteVersion, stored: o.Status, manifest: encodeManifest(o.APIVersion, o.Kind, meta, "spec", o.Spec),
+		rowKey:       e.key,
+		RouteVersion: o.RouteVersion,
+		stored:       o.Status,
+		manifest:     encodeManifest(o.APIVersion, o.Kind, meta, "spec", o.Spec),
 	})
 }
 
@@ -74,7 +79,11 @@ func (f *feeder) setRoute(e entry) {
 
 func (f *feeder) convertRoute(r *workload.Route) {
 	f.setSource("Ingress/"+r.Key()+schema.RouteIngressSuffix, &source{
-		rowKey: r.Key(), route: r, RouteVersion: r.RouteVersion, stored: r.Status, manifest: routeAsIngress(r, f.options.ClassName, f.services),
+		rowKey:       r.Key(),
+		route:        r,
+		RouteVersion: r.RouteVersion,
+		stored:       r.Status,
+		manifest:     routeAsIngress(r, f.options.ClassName, f.services),
 	})
 }
 
@@ -94,15 +103,16 @@ func (f *feeder) followDefaultPorts() {
 	clear(f.changedServices)
 }
 
-// setSource gives the controller an invalid object together with its last valid version. The status has that too, so that a gateway
-// that starts later serves the same as the others.
+// setSource gives the controller an invalid object together with its last valid version. The status has that too, so
+// that a gateway that starts later serves the same as the others.
 func (f *feeder) setSource(key string, s *source) {
 	old := f.sources[key]
 	if old == nil || !old.Created.Equal(s.Created) {
 		old = &source{}
 	}
 	f.sources[key] = s
-	if bytes.Equal(old.manifest, s.manifest) && bytes.Equal(old.stored.LastValid, s.stored.LastValid) { // only the status is new
+	if bytes.Equal(old.manifest, s.manifest) && bytes.Equal(old.stored.LastValid, s.stored.LastValid) {
+		// Only the status is new.
 		s.object, s.lastValid = old.object, old.lastValid
 		chans.Signal(f.synced)
 		return
@@ -157,7 +167,11 @@ func routeAsIngress(r *workload.Route, class string, services map[string]cluster
 		if p.Exact {
 			pathType = "Exact"
 		}
-		paths = append(paths, members{"path": p.Path, "pathType": pathType, "backend": members{"service": members{"name": p.Service, "port": port}}})
+		paths = append(paths, members{
+			"path":     p.Path,
+			"pathType": pathType,
+			"backend":  members{"service": members{"name": p.Service, "port": port}},
+		})
 	}
 	for _, host := range r.Hosts {
 		rules = append(rules, members{"host": host, "http": members{"paths": paths}})
@@ -168,7 +182,8 @@ func routeAsIngress(r *workload.Route, class string, services map[string]cluster
 	spec, annotations := members{"ingressClassName": class, "rules": rules}, map[string]string{}
 	if secret := r.SecretName(); secret != "" {
 		spec["tls"] = []members{{"hosts": r.Hosts, "secretName": secret}}
-		annotations["ingress.kubernetes.io/ssl-redirect"] = "true" // with the prefix of ingress-nginx it would bring all defaults of that
+		// With the prefix of ingress-nginx it would bring all defaults of that.
+		annotations["ingress.kubernetes.io/ssl-redirect"] = "true"
 	}
 	if r.ACME {
 		annotations[annotationACME] = "true"

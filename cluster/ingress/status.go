@@ -31,7 +31,8 @@ type findings struct {
 	addresses []string                             // that anyGateway stands for
 }
 
-// report returns the statuses as of a revision, and tells the issuer what is wanted. It returns none while the gateway is about to change.
+// report returns the statuses as of a revision, and tells the issuer what is wanted. It returns none while the gateway
+// is about to change.
 func (l *leader) report() (reports []report, rev uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -69,8 +70,8 @@ func (l *leader) report() (reports []report, rev uint64, err error) {
 	return reports, l.revision, nil
 }
 
-// explainLockedSecrets corrects the messages of the controller, which is not given these Secrets and so takes them for missing.
-// The new words need no escaping in JSON. It needs mu.
+// explainLockedSecrets corrects the messages of the controller, which is not given these Secrets and so takes them for
+// missing. The new words need no escaping in JSON. It needs mu.
 func (f *feeder) explainLockedSecrets() *strings.Replacer {
 	var pairs []string
 	for key, err := range f.lockedSecrets {
@@ -89,7 +90,8 @@ func controllerOf(ingressClass []byte) string {
 	return class.Spec.Controller
 }
 
-// examineRoutes translates all objects once more, since a controller does not show which of its routes fail. It needs mu.
+// examineRoutes translates all objects once more, since a controller does not show which of its routes fail. It needs
+// mu.
 func (f *feeder) examineRoutes() (findings, error) {
 	snapshot, options := kube.Snapshot{Services: slices.Collect(maps.Values(f.services))}, f.options
 	for key, o := range f.materials {
@@ -108,7 +110,11 @@ func (f *feeder) examineRoutes() (findings, error) {
 	if err != nil {
 		return findings{}, err
 	}
-	found := findings{warnings: map[string][]clusterparts.FieldError{}, routes: map[string]int{}, failures: map[string][]string{}}
+	found := findings{
+		warnings: map[string][]clusterparts.FieldError{},
+		routes:   map[string]int{},
+		failures: map[string][]string{},
+	}
 	for _, w := range f.controller.Warnings() {
 		found.warnings[w.Object] = append(found.warnings[w.Object], w)
 	}
@@ -136,7 +142,10 @@ func (f *feeder) examineRoutes() (findings, error) {
 
 // describe needs the status that the controller has for the source, if it has one.
 func (f findings) describe(key string, s *source, theirs kube.Status, hasStatus bool) workload.RouteStatus {
-	status := workload.RouteStatus{Generation: s.Generation, Serving: s.object.Err() == nil && len(f.failures[key]) == 0}
+	status := workload.RouteStatus{
+		Generation: s.Generation,
+		Serving:    s.object.Err() == nil && len(f.failures[key]) == 0,
+	}
 	refuse := func(why string) {
 		status.Serving = false
 		if len(status.Problems) == 0 {
@@ -171,7 +180,8 @@ func (f findings) describe(key string, s *source, theirs kube.Status, hasStatus 
 		for _, w := range f.warnings["kube.Options"] { // a port that cannot be bound
 			status.Serving, status.Problems = false, append(status.Problems, w.Reason)
 		}
-		isCanary := s.object.Annotation("nginx.ingress.kubernetes.io/canary") == "true" && len(status.Problems) == 0 // its routes are another's
+		// Its routes are another's.
+		isCanary := s.object.Annotation("nginx.ingress.kubernetes.io/canary") == "true" && len(status.Problems) == 0
 		if f.routes[key] == 0 && !isCanary {
 			refuse("it gets no requests")
 		}
@@ -215,8 +225,8 @@ func conditionsOf(s kube.Status) []kube.Condition {
 	return all
 }
 
-// fillInAddresses replaces anyGateway in a copy of a status, and returns its addresses. Ingresses are served by all gateways, also where
-// each listens on an address of its own.
+// fillInAddresses replaces anyGateway in a copy of a status, and returns its addresses. Ingresses are served by all
+// gateways, also where each listens on an address of its own.
 func (f findings) fillInAddresses(s *kube.Status) (all []string) {
 	if s.LoadBalancer != nil {
 		all = f.addresses

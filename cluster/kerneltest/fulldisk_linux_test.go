@@ -22,8 +22,8 @@ import (
 
 const mountDirEnv = "CLUSTERPARTS_MOUNT_DIR"
 
-// inOwnNamespaces runs the calling test again in a process that has mounts and a loopback network of its own. test is called there,
-// with a directory to mount in.
+// inOwnNamespaces runs the calling test again in a process that has mounts and a loopback network of its own. test is
+// called there, with a directory to mount in.
 func inOwnNamespaces(t *testing.T, test func(dir string)) {
 	if dir := os.Getenv(mountDirEnv); dir != "" {
 		if err := netns.Loopback(); err != nil {
@@ -34,7 +34,8 @@ func inOwnNamespaces(t *testing.T, test func(dir string)) {
 	}
 	nstest.Require(t)
 	t.Parallel()
-	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout="+(2*siteLimit).String())
+	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$",
+		"-test.v", "-test.timeout="+(2*siteLimit).String())
 	cmd.Env = append(os.Environ(), mountDirEnv+"="+t.TempDir())
 	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWNET}
 	out, err := cmd.CombinedOutput()
@@ -55,8 +56,11 @@ func TestPodsThatFillRealDisks(t *testing.T) {
 			s.must(syscall.Mount("tmpfs", filepath.Join(dir, name), "tmpfs", 0, "size=48m,mode=700"))
 		}
 		c, err := cluster.Local(ctx, cluster.LocalConfig{Dir: dir, Node: cluster.Config{
-			Run: cluster.Processes{}.Run, Failover: 20 * time.Second, Logger: slog.New(slog.NewTextHandler(&s.log, nil)),
-			Tune: func(p *cluster.Parts) { p.Pressure = &cluster.PressureConfig{} }, // the default, which Local leaves out
+			Run:      cluster.Processes{}.Run,
+			Failover: 20 * time.Second,
+			Logger:   slog.New(slog.NewTextHandler(&s.log, nil)),
+			// The default, which Local leaves out.
+			Tune: func(p *cluster.Parts) { p.Pressure = &cluster.PressureConfig{} },
 		}})
 		s.must(err)
 		defer func() {
@@ -75,7 +79,8 @@ func TestPodsThatFillRealDisks(t *testing.T) {
 		}
 		for _, name := range names {
 			put("bystander", name, `while [ -d "$TEST" ]; do echo alive; sleep 0.2; done`)
-			put("hog", name, `while [ -d "$TEST" ]; do [ -e "$TEST/begin" ] && { cat /dev/zero >>junk || : >"$TEST/full-$NODE_NAME"; }; sleep 0.05; done`)
+			put("hog", name,
+				`while [ -d "$TEST" ]; do [ -e "$TEST/begin" ] && { cat /dev/zero >>junk || : >"$TEST/full-$NODE_NAME"; }; sleep 0.05; done`)
 		}
 		for _, name := range names {
 			bystanders[name] = s.awaitReady("bystander-" + name).Status
@@ -85,7 +90,8 @@ func TestPodsThatFillRealDisks(t *testing.T) {
 		s.must(os.WriteFile(filepath.Join(dir, "begin"), nil, 0o600))
 		s.eventually("the disks are full", func() error {
 			for _, name := range names { // a node may happen to measure, and evict, in the moment before
-				if _, err := os.Stat(filepath.Join(dir, "full-"+name)); err != nil && c.Node(name).Stats().Evictions == 0 {
+				_, err := os.Stat(filepath.Join(dir, "full-"+name))
+				if err != nil && c.Node(name).Stats().Evictions == 0 {
 					return err
 				}
 			}
@@ -93,7 +99,8 @@ func TestPodsThatFillRealDisks(t *testing.T) {
 		})
 		writeThroughEach := func() {
 			for _, name := range names {
-				_, err := c.Node(name).Store.Put(ctx, "test/"+name, make([]byte, 512<<10)) // together more than the log has allocated
+				// Together more than the log has allocated.
+				_, err := c.Node(name).Store.Put(ctx, "test/"+name, make([]byte, 512<<10))
 				s.must(err)
 			}
 		}
@@ -108,7 +115,8 @@ func TestPodsThatFillRealDisks(t *testing.T) {
 			})
 			// The scheduler soon replaces the message in the pod's row.
 			if events := c.Node(name).Events(); !slices.ContainsFunc(events, func(e cluster.Event) bool {
-				return strings.Contains(e.Message, "pod is evicted pod=default/hog-"+name) && strings.Contains(e.Message, "MiB of the disk")
+				return strings.Contains(e.Message, "pod is evicted pod=default/hog-"+name) &&
+					strings.Contains(e.Message, "MiB of the disk")
 			}) {
 				t.Errorf("%s gives no reason: %+v", name, events)
 			}
@@ -120,7 +128,9 @@ func TestPodsThatFillRealDisks(t *testing.T) {
 			s.must(n.Err())
 			row, err := n.Pods.Get(ctx, "default/bystander-"+name)
 			s.must(err)
-			if now := row.Value.Status; !now.Ready || now.Restarts > 0 || now.Placement != bystanders[name].Placement || n.Stats().Evictions != 1 {
+			now := row.Value.Status
+			if !now.Ready || now.Restarts > 0 || now.Placement != bystanders[name].Placement ||
+				n.Stats().Evictions != 1 {
 				t.Errorf("%s has evicted %d pods, and its bystander is %+v", name, n.Stats().Evictions, now)
 			}
 			var disk syscall.Statfs_t

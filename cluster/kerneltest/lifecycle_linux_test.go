@@ -27,11 +27,15 @@ func TestRestartUnderPods(t *testing.T) {
 	s := newSite(t, dualStack)
 	s.startNodes("n1", "n2")
 	s.admitOnly("web", "client")
-	web, client, stranger := s.startPod("web", "n2", "web"), s.startPod("client", "n2", "client"), s.startPod("stranger", "n1", "x")
+	web := s.startPod("web", "n2", "web")
+	client := s.startPod("client", "n2", "client")
+	stranger := s.startPod("stranger", "n1", "x")
 	far, doomed := s.startPod("far", "n1", "far"), s.startPod("doomed", "n2", "x")
 	n1 := s.nodes["n1"]
 	s.stored(n1.Services.Put(s.ctx, "default/far", clusterparts.Service{
-		Selector: far.Labels, FamilyPolicy: clusterparts.RequireDualStack, Ports: []clusterparts.ServicePort{{Port: inboxPort, Protocol: clusterparts.UDP}},
+		Selector:     far.Labels,
+		FamilyPolicy: clusterparts.RequireDualStack,
+		Ports:        []clusterparts.ServicePort{{Port: inboxPort, Protocol: clusterparts.UDP}},
 	}))
 	s.settle()
 	service, err := n1.Services.Get(s.ctx, "default/far")
@@ -52,7 +56,10 @@ func TestRestartUnderPods(t *testing.T) {
 			sent++
 		}
 	})
-	for round, end := range []func(*cluster.Node) error{(*cluster.Node).Close, func(n *cluster.Node) error { return n.Shutdown(s.ctx) }} {
+	for round, end := range []func(*cluster.Node) error{
+		(*cluster.Node).Close,
+		func(n *cluster.Node) error { return n.Shutdown(s.ctx) },
+	} {
 		s.must(end(s.nodes["n2"]))
 		s.awaitDatagrams(atFar, "client", atFar.countPrefix("client")+5)
 		if round == 0 { // it dies, and takes its namespace with it
@@ -63,7 +70,8 @@ func TestRestartUnderPods(t *testing.T) {
 		}
 		s.startNodes("n2")
 		s.eventually("the pods run again", func() error {
-			if got := int(web.resumed.Load() + client.resumed.Load()); got != 2*(round+1) || s.runningPod("doomed") == nil {
+			got := int(web.resumed.Load() + client.resumed.Load())
+			if got != 2*(round+1) || s.runningPod("doomed") == nil {
 				return fmt.Errorf("%d have been resumed", got)
 			}
 			return nil
@@ -93,7 +101,8 @@ func (s *site) describeKernel(name string) (lines []string) {
 				lines = append(lines, "link "+l.Attrs().Name)
 			}
 			for _, a := range addrs {
-				if !a.IP.IsLinkLocalUnicast() || a.IP.To4() != nil { // the uplink's comes when the kernel gets round to it
+				if !a.IP.IsLinkLocalUnicast() || a.IP.To4() != nil {
+					// The uplink's comes when the kernel gets round to it.
 					lines = append(lines, fmt.Sprint("address ", a.IPNet))
 				}
 			}
@@ -137,7 +146,9 @@ func TestRepair(t *testing.T) {
 	s.startNodes("n1", "n2")
 	web, client := s.startPod("web", "n1", "web"), s.startPod("client", "n2", "client")
 	vips, before := s.putService("web").VIPs, s.describeKernel("n2")
-	podLink := strings.TrimPrefix(before[slices.IndexFunc(before, func(l string) bool { return strings.HasPrefix(l, "link cpod") })], "link ")
+	podLink := strings.TrimPrefix(before[slices.IndexFunc(before, func(l string) bool {
+		return strings.HasPrefix(l, "link cpod")
+	})], "link ")
 	for name, damage := range map[string]func() error{
 		"routes flushed": func() error {
 			return host.WithNetlink(func(h *netlink.Handle) error {
@@ -151,7 +162,8 @@ func TestRepair(t *testing.T) {
 			})
 		},
 		"uplink down and up": func() error {
-			return errors.Join(host.Down(uplink), host.Up(uplink), host.AddRoute(netip.MustParsePrefix("10.244.255.0/24"), s.machineAddrs(worldHost)[0]))
+			return errors.Join(host.Down(uplink), host.Up(uplink),
+				host.AddRoute(netip.MustParsePrefix("10.244.255.0/24"), s.machineAddrs(worldHost)[0]))
 		},
 		"pod's link down":     func() error { return host.Down(podLink) },
 		"pod's link deleted":  func() error { return host.RemoveLink(podLink) },
@@ -168,7 +180,8 @@ func TestRepair(t *testing.T) {
 	}
 }
 
-// A node that leaves leaves nothing on its machine, and no route on the others: not even on one whose program was down meanwhile.
+// A node that leaves leaves nothing on its machine, and no route on the others: not even on one whose program was down
+// meanwhile.
 func TestLeave(t *testing.T) {
 	s := newSite(t, dualStack)
 	s.configure = func(c *cluster.Config) { c.PodNetwork.Masquerade = true }
@@ -218,7 +231,10 @@ func TestUnroutableNodes(t *testing.T) {
 	before := s.describeKernel("n1")
 	s.must(n1.RemoveLink("cpnode"))
 	s.awaitKernel("n1", before)
-	for node, reason := range map[string]string{"node=n2": "no address of that family", "node=n3": "192.168.1.3 is not on a link"} {
+	for node, reason := range map[string]string{
+		"node=n2": "no address of that family",
+		"node=n3": "192.168.1.3 is not on a link",
+	} {
 		if got := s.log.countLines("on=n1", node, reason); got != 1 {
 			t.Errorf("%d lines say of %s: %s", got, node, reason)
 		}
@@ -282,7 +298,10 @@ const unprivilegedArg = "open-unprivileged"
 
 func openUnprivileged(dir string) (status int) {
 	_, err := cluster.Open(cluster.Config{
-		Name: "n1", Dir: dir, PodNetwork: cluster.PodNetwork{Mode: cluster.Namespaces}, Tune: func(p *cluster.Parts) { p.Forward = nil },
+		Name:       "n1",
+		Dir:        dir,
+		PodNetwork: cluster.PodNetwork{Mode: cluster.Namespaces},
+		Tune:       func(p *cluster.Parts) { p.Forward = nil },
 	})
 	fmt.Println(err)
 	if !errors.Is(err, os.ErrPermission) || !strings.Contains(err.Error(), "Namespaces") {

@@ -22,8 +22,10 @@ func TestAnotherNodeTakesOverALoadBalancersAddress(t *testing.T) {
 	s.startPod("web", "n1", "web")
 	n, world := s.nodes["n1"], s.host("world")
 	s.stored(n.Services.Put(s.ctx, "default/web", clusterparts.Service{
-		Type: clusterparts.TypeLoadBalancer, Selector: clusterparts.Labels{"app": "web"}, FamilyPolicy: clusterparts.RequireDualStack,
-		Ports: []clusterparts.ServicePort{{Port: 80, TargetPort: 8080}},
+		Type:         clusterparts.TypeLoadBalancer,
+		Selector:     clusterparts.Labels{"app": "web"},
+		FamilyPolicy: clusterparts.RequireDualStack,
+		Ports:        []clusterparts.ServicePort{{Port: 80, TargetPort: 8080}},
 	}))
 	awaitAnnouncer := func(other string) (status loadbalancer.Status) {
 		s.eventually("a node announces it", func() error {

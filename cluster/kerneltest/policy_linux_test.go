@@ -34,7 +34,12 @@ func (s *site) admitAllBut(server, client string) {
 	s.must(err)
 	s.stored(s.nodes["n1"].ClusterPolicies.Put(s.ctx, server, netpolicy.ClusterPolicy{
 		Tier: netpolicy.Admin, Subject: netpolicy.ClusterPeer{Namespaces: everywhere, Pods: s.selectApp(server)},
-		Ingress: []netpolicy.ClusterRule{{Action: netpolicy.Deny, Peers: []netpolicy.ClusterPeer{{Namespaces: everywhere, Pods: s.selectApp(client)}}}},
+		Ingress: []netpolicy.ClusterRule{
+			{
+				Action: netpolicy.Deny,
+				Peers:  []netpolicy.ClusterPeer{{Namespaces: everywhere, Pods: s.selectApp(client)}},
+			},
+		},
 	}))
 	s.settle()
 }
@@ -47,7 +52,8 @@ func TestFirstPacket(t *testing.T) {
 	s.startNodes("n1", "n2")
 	s.admitOnly("closed", "permitted")
 	s.admitAllBut("open", "forbidden")
-	servers, flusher := []*pod{s.startPod("closed", "n2", "closed"), s.startPod("open", "n2", "open")}, s.startPod("flusher", "n1", "permitted")
+	servers := []*pod{s.startPod("closed", "n2", "closed"), s.startPod("open", "n2", "open")}
+	flusher := s.startPod("flusher", "n1", "permitted")
 	inboxes := []*inbox{s.openInbox(servers[0].sockets), s.openInbox(servers[1].sockets)}
 	flush := func() {
 		for i, server := range servers {
@@ -73,8 +79,10 @@ func TestFirstPacket(t *testing.T) {
 	delay.Store(0)
 	flush()
 	for i, in := range inboxes {
-		if permitted, forbidden := in.countPrefix("permitted"), in.countPrefix("forbidden"); permitted != 2*each || forbidden != 0 {
-			t.Errorf("%s got %d permitted and %d forbidden first packets; want %d and 0", servers[i].Name, permitted, forbidden, 2*each)
+		permitted, forbidden := in.countPrefix("permitted"), in.countPrefix("forbidden")
+		if permitted != 2*each || forbidden != 0 {
+			t.Errorf("%s got %d permitted and %d forbidden first packets; want %d and 0",
+				servers[i].Name, permitted, forbidden, 2*each)
 		}
 	}
 }
@@ -134,13 +142,16 @@ func TestOnlyKnownAddressesPass(t *testing.T) {
 	s.started = func(p *pod) { p.linger = linger }
 	s.startNodes("n1", "n2")
 	s.admitOnly("server", "permitted")
-	server, permitted, stranger := s.startPod("server", "n1", "server"), s.startPod("permitted", "n2", "permitted"), s.startPod("stranger", "n1", "x")
+	server := s.startPod("server", "n1", "server")
+	permitted := s.startPod("permitted", "n2", "permitted")
+	stranger := s.startPod("stranger", "n1", "x")
 	in := s.openInbox(server.sockets)
 	for i, borrowed := range permitted.Status.Addrs {
 		s.must(stranger.ns.AddAddr("lo", netip.PrefixFrom(borrowed, borrowed.BitLen())))
 		c, err := stranger.ns.ListenPacket(s.ctx, "udp", netip.AddrPortFrom(borrowed, 0).String())
 		s.must(err)
-		_, err = c.WriteTo([]byte("forged"), net.UDPAddrFromAddrPort(netip.AddrPortFrom(server.Status.Addrs[i], inboxPort)))
+		_, err = c.WriteTo([]byte("forged"),
+			net.UDPAddrFromAddrPort(netip.AddrPortFrom(server.Status.Addrs[i], inboxPort)))
 		s.must(errors.Join(err, c.Close()))
 		s.flushInbox(in, permitted.sockets, server.Status.Addrs[i])
 	}
@@ -148,7 +159,10 @@ func TestOnlyKnownAddressesPass(t *testing.T) {
 		t.Errorf("%d packets with a forged source have arrived", got)
 	}
 
-	_, err := s.nodes["n1"].Store.Update(s.ctx, func(tx *raftstore.Tx) error { tx.Delete(workload.Prefix + "pods/" + server.Key()); return nil })
+	_, err := s.nodes["n1"].Store.Update(s.ctx, func(tx *raftstore.Tx) error {
+		tx.Delete(workload.Prefix + "pods/" + server.Key())
+		return nil
+	})
 	s.must(err)
 	s.settle()
 	for i := range dualStack {

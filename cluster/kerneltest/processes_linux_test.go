@@ -17,7 +17,8 @@ import (
 
 const relayArg = "relay"
 
-// relayAnswers is a pod's process. It answers with its ID and with what a service has answered, which it finds as any program does.
+// relayAnswers is a pod's process. It answers with its ID and with what a service has answered, which it finds as any
+// program does.
 func relayAnswers(service string) (status int) {
 	ctx, cancel := context.WithTimeout(context.Background(), siteLimit) // it must not outlive a test that has failed
 	defer cancel()
@@ -35,8 +36,8 @@ func relayAnswers(service string) (status int) {
 	return 1
 }
 
-// A process in a namespace reaches a service by its short name, and after a restart of the node process it is the same process
-// in the same namespace.
+// A process in a namespace reaches a service by its short name, and after a restart of the node process it is the same
+// process in the same namespace.
 func TestProcess(t *testing.T) {
 	if _, err := os.Stat("/etc/resolv.conf"); err != nil {
 		t.Skip("there is no file to mount the pod's resolv.conf on:", err)

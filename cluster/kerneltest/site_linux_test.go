@@ -27,7 +27,8 @@ import (
 
 func TestMain(m *testing.M) {
 	if len(os.Args) == 3 {
-		if child := map[string]func(string) int{unprivilegedArg: openUnprivileged, relayArg: relayAnswers}[os.Args[1]]; child != nil {
+		child := map[string]func(string) int{unprivilegedArg: openUnprivileged, relayArg: relayAnswers}[os.Args[1]]
+		if child != nil {
 			os.Exit(child(os.Args[2]))
 		}
 	}
@@ -46,8 +47,8 @@ const (
 	worldHost = 99              // the number of a host that is no node, and has no route to the pods
 )
 
-// site is machines on one switch, without a default route. n1 is the only voter, and leases are long, so that a busy test machine
-// changes nothing.
+// site is machines on one switch, without a default route. n1 is the only voter, and leases are long, so that a busy
+// test machine changes nothing.
 type site struct {
 	*testing.T
 	ctx       context.Context
@@ -73,7 +74,15 @@ func newSite(t *testing.T, families []netip.Prefix) *site {
 	t.Cleanup(func() { <-sites })
 	ctx, cancel := context.WithTimeout(context.Background(), siteLimit)
 	t.Cleanup(cancel)
-	s := &site{T: t, ctx: ctx, net: nstest.New(t), families: families, dir: t.TempDir(), nodes: map[string]*cluster.Node{}, pods: map[string]*pod{}}
+	s := &site{
+		T:        t,
+		ctx:      ctx,
+		net:      nstest.New(t),
+		families: families,
+		dir:      t.TempDir(),
+		nodes:    map[string]*cluster.Node{},
+		pods:     map[string]*pod{},
+	}
 	s.hosts = map[string]*nstest.Host{uplink: s.net.Switch(uplink)}
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -130,7 +139,12 @@ func (s *site) nodeConfig(name string) cluster.Config {
 	host := s.host(name)
 	listen := func(number int) string { return netip.AddrPortFrom(s.machineAddrs(number)[0], 7000).String() }
 	cfg := cluster.Config{
-		Name: name, Dir: filepath.Join(s.dir, name), Listen: listen(int(name[1] - '0')), Network: host, Run: s.runPod, Failover: 2 * time.Minute,
+		Name:       name,
+		Dir:        filepath.Join(s.dir, name),
+		Listen:     listen(int(name[1] - '0')),
+		Network:    host,
+		Run:        s.runPod,
+		Failover:   2 * time.Minute,
 		PodNetwork: cluster.PodNetwork{Mode: cluster.Namespaces, Pods: s.families, NetNS: host.Path()},
 		Logger:     slog.New(slog.NewTextHandler(&s.log, nil)).With("on", name),
 	}
@@ -227,8 +241,10 @@ func (s *site) putService(app string) clusterparts.Service {
 	s.Helper()
 	n := s.nodes["n1"]
 	s.stored(n.Services.Put(s.ctx, "default/"+app, clusterparts.Service{
-		Type: clusterparts.TypeNodePort, Selector: clusterparts.Labels{"app": app}, FamilyPolicy: clusterparts.PreferDualStack,
-		Ports: []clusterparts.ServicePort{{Name: "echo", Port: 8000, TargetPort: 8080}},
+		Type:         clusterparts.TypeNodePort,
+		Selector:     clusterparts.Labels{"app": app},
+		FamilyPolicy: clusterparts.PreferDualStack,
+		Ports:        []clusterparts.ServicePort{{Name: "echo", Port: 8000, TargetPort: 8080}},
 	}))
 	s.settle()
 	row, err := n.Services.Get(s.ctx, "default/"+app)
@@ -243,8 +259,8 @@ func (s *site) selectApp(app string) *clusterparts.Selector {
 	return selector
 }
 
-// pod answers each connection with its name and the client's address. Like a process, it outlives its node process and keeps its
-// namespace alive.
+// pod answers each connection with its name and the client's address. Like a process, it outlives its node process and
+// keeps its namespace alive.
 type pod struct {
 	cluster.Running
 	sockets  clusterparts.Network // the kernel's, without the node's Dialer
@@ -348,7 +364,8 @@ func (s *site) expectAnswer(from dialer, to any, server string, client netip.Add
 	ctx, cancel := context.WithTimeout(s.ctx, 30*time.Second)
 	defer cancel()
 	got, err := fetchAnswer(ctx, from, to)
-	if name, seen, _ := strings.Cut(got, " "); err != nil || name != server || client.IsValid() && seen != client.String() {
+	name, seen, _ := strings.Cut(got, " ")
+	if err != nil || name != server || client.IsValid() && seen != client.String() {
 		s.Errorf("%v answers %q, %v; want %s, seeing %v", to, got, err, server, client)
 	}
 }
@@ -408,7 +425,9 @@ func (s *site) openInbox(at clusterparts.Network) *inbox {
 func (in *inbox) countPrefix(prefix string) int {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	return len(slices.DeleteFunc(slices.Clone(in.seen), func(text string) bool { return !strings.HasPrefix(text, prefix) }))
+	return len(slices.DeleteFunc(slices.Clone(in.seen), func(text string) bool {
+		return !strings.HasPrefix(text, prefix)
+	}))
 }
 
 func (s *site) sendDatagram(from dialer, to netip.Addr, text string) {
@@ -422,7 +441,8 @@ func (s *site) sendDatagram(from dialer, to netip.Addr, text string) {
 	}
 }
 
-// flushInbox returns when a datagram from a sender that may reach the inbox has arrived, and so have those sent before it.
+// flushInbox returns when a datagram from a sender that may reach the inbox has arrived, and so have those sent before
+// it.
 func (s *site) flushInbox(in *inbox, from dialer, to netip.Addr) {
 	s.Helper()
 	before := in.countPrefix("flush")

@@ -17,7 +17,8 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// awaitTrouble waits until a node's row and metric have a warning whose reason contains a text, or with "" do not have it.
+// awaitTrouble waits until a node's row and metric have a warning whose reason contains a text, or with "" do not have
+// it.
 func (s *site) awaitTrouble(node, trouble, text string) {
 	s.Helper()
 	s.eventually(node+" reports "+trouble, func() error {
@@ -78,7 +79,12 @@ func TestHostPorts(t *testing.T) {
 	s.startNodes("n1")
 	p := podOn("n1", "web")
 	p.Ports = append(p.Ports, clusterparts.PodPort{Name: "inbox", Port: inboxPort, Protocol: clusterparts.UDP})
-	p.HostPorts = []scheduler.HostPort{{Port: 8080}, {Port: inboxPort, Protocol: clusterparts.UDP}, {Port: 81}, {Port: 82, IP: netip.MustParseAddr("127.0.0.1")}}
+	p.HostPorts = []scheduler.HostPort{
+		{Port: 8080},
+		{Port: inboxPort, Protocol: clusterparts.UDP},
+		{Port: 81},
+		{Port: 82, IP: netip.MustParseAddr("127.0.0.1")},
+	}
 	p.PortMappings = []workload.PortMapping{{Host: 81, Pod: 8080}, {Host: 82, Pod: 8080}}
 	world := s.host("world")
 	early, err := world.DialContext(s.ctx, "udp", netip.AddrPortFrom(s.machineAddrs(1)[0], inboxPort).String())
@@ -112,7 +118,8 @@ func TestHostPorts(t *testing.T) {
 	s.eventually("the port is the machine's again", func() error {
 		ctx, cancel := context.WithTimeout(s.ctx, siteLimit/1000)
 		defer cancel()
-		if got, err := fetchAnswer(ctx, world, netip.AddrPortFrom(s.machineAddrs(1)[0], 8080)); !strings.HasPrefix(got, "n1 ") {
+		got, err := fetchAnswer(ctx, world, netip.AddrPortFrom(s.machineAddrs(1)[0], 8080))
+		if !strings.HasPrefix(got, "n1 ") {
 			return errors.Join(err, fmt.Errorf("%q answers", got))
 		}
 		return nil
@@ -164,10 +171,13 @@ func TestFirewallOnInputIsReported(t *testing.T) {
 	s := newSite(t, ipv4)
 	s.host("n1").Ruleset() // skips without nft
 	s.host("n1").Nft("table inet host { chain in { type filter hook input priority 0; policy drop; iif lo accept; }; }")
-	s.host("n1").Nft(`table inet fine { chain on { type filter hook forward priority 0; policy drop; iifname "cpod*" accept; }; }`)
+	s.host("n1").Nft(
+		`table inet fine { chain on { type filter hook forward priority 0; policy drop; iifname "cpod*" accept; }; }`,
+	)
 	s.startNodes("n1")
 	s.awaitTrouble("n1", state.HostMisconfigured, "inet host in drops")
-	if row, _ := s.nodes["n1"].Nodes.Get(s.ctx, "n1"); strings.Contains(row.Value.Status.Warnings[state.HostMisconfigured], "inet fine") {
+	row, _ := s.nodes["n1"].Nodes.Get(s.ctx, "n1")
+	if strings.Contains(row.Value.Status.Warnings[state.HostMisconfigured], "inet fine") {
 		t.Errorf("a chain that accepts the pods is a trouble: %v", row.Value.Status.Warnings)
 	}
 }

@@ -25,7 +25,12 @@ import (
 // Pods reach each other, services and names across machines, and are seen with their own addresses.
 func TestTraffic(t *testing.T) {
 	t.Parallel()
-	for name, families := range map[string][]netip.Prefix{"IPv4": ipv4, "IPv6": ipv6, "both": dualStack, "IPv6 first": {pods6, pods4}} {
+	for name, families := range map[string][]netip.Prefix{
+		"IPv4":       ipv4,
+		"IPv6":       ipv6,
+		"both":       dualStack,
+		"IPv6 first": {pods6, pods4},
+	} {
 		t.Run(name, func(t *testing.T) {
 			if name == "IPv6 first" && scale.Factor() < 1 {
 				t.Skip("it runs at scale 1")
@@ -43,7 +48,9 @@ func TestTraffic(t *testing.T) {
 				}
 			}
 			s.startNodes("n1", "n2")
-			web, near, far := s.startPod("web", "n1", "web"), s.startPod("near", "n1", "client"), s.startPod("far", "n2", "client")
+			web := s.startPod("web", "n1", "web")
+			near := s.startPod("near", "n1", "client")
+			far := s.startPod("far", "n2", "client")
 			service := s.putService("web")
 			if len(service.VIPs) != len(families) {
 				t.Fatalf("virtual IPs %v", service.VIPs)
@@ -76,7 +83,8 @@ func TestTraffic(t *testing.T) {
 				s.expectAnswer(far.Network, "web.default:echo", "web", far.Status.Addrs[0])
 			}
 			s.expectAnswer(s.nodes["n2"].Dialer, "web.default:echo", "web", netip.Addr{})
-			if warned := s.log.countLines("level=WARN", "no resolver"); warned != 2 || s.log.countLines("no route to the pods") > 0 {
+			warned := s.log.countLines("level=WARN", "no resolver")
+			if warned != 2 || s.log.countLines("no route to the pods") > 0 {
 				t.Errorf("%d nodes have named the missing resolv.conf, or one misses a route", warned)
 			}
 		})
@@ -98,7 +106,11 @@ func (s *site) useTLS() func(*cluster.Config) {
 		s.must(err)
 		pair, err := tls.X509KeyPair(cert, key)
 		s.must(err)
-		c.TLS = &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: authority.Pool(), ClientCAs: authority.Pool()}
+		c.TLS = &tls.Config{
+			Certificates: []tls.Certificate{pair},
+			RootCAs:      authority.Pool(),
+			ClientCAs:    authority.Pool(),
+		}
 	}
 }
 
@@ -108,7 +120,9 @@ func (s *site) resolverFor(node string, from dialer, family int) *net.Resolver {
 	text, err := os.ReadFile(filepath.Join(s.dir, node, "resolv.conf"))
 	s.must(err)
 	lines := strings.Split(string(text), "\n")
-	if !slices.Equal(lines[len(s.families):], []string{"search svc.cluster.local cluster.local", "options ndots:5", ""}) {
+	if !slices.Equal(lines[len(s.families):], []string{
+		"search svc.cluster.local cluster.local", "options ndots:5", "",
+	}) {
 		s.Fatalf("resolv.conf:\n%s", text)
 	}
 	server := net.JoinHostPort(strings.TrimPrefix(lines[family], "nameserver "), "53")
@@ -128,22 +142,27 @@ func (s *site) lookUp(r *net.Resolver, name string, family netip.Addr) ([]netip.
 func (s *site) checkClusterNames(from *pod, family int, vips []netip.Addr) {
 	s.Helper()
 	for _, vip := range vips {
-		got, err := s.lookUp(s.resolverFor(from.Status.Node, from.sockets, family), "web.default.svc.cluster.local.", vip)
+		got, err := s.lookUp(s.resolverFor(from.Status.Node, from.sockets, family),
+			"web.default.svc.cluster.local.", vip)
 		if err != nil || !slices.Equal(got, []netip.Addr{vip}) {
 			s.Errorf("%s resolves the service to %v, %v; want %v", from.Name, got, err, vip)
 		}
 	}
 }
 
-// With Masquerade, pods reach a host that has no route to them. They resolve its name through the machine's resolver, which nobody
-// else may use.
+// With Masquerade, pods reach a host that has no route to them. They resolve its name through the machine's resolver,
+// which nobody else may use.
 func TestLeavingTheCluster(t *testing.T) {
 	s := newSite(t, dualStack)
 	world, outside := s.host("world"), s.machineAddrs(worldHost)
 	zone, err := dns.NewZone(dns.ZoneConfig{Origin: "example.test."})
 	s.must(err)
 	s.must(errors.Join(zone.Set("www", dns.Record{Type: "A", Data: outside[0].String()}), zone.Sync(0)))
-	upstream, err := dns.Open(dns.Config{Listen: []string{":53"}, Network: world, Routes: map[string]dns.Source{"example.test.": zone}})
+	upstream, err := dns.Open(dns.Config{
+		Listen:  []string{":53"},
+		Network: world,
+		Routes:  map[string]dns.Source{"example.test.": zone},
+	})
 	s.must(err)
 	defer upstream.Close()
 	s.must(os.WriteFile(filepath.Join(s.dir, "resolv.conf"), fmt.Appendln(nil, "nameserver", outside[0]), 0o644))
@@ -163,7 +182,8 @@ func TestLeavingTheCluster(t *testing.T) {
 		s.expectAnswer(masked.sockets, netip.AddrPortFrom(s.machineAddrs(2)[i], 80), "n2", masked.Status.Addrs[i])
 		world.Route(s.prefixesOf("n2")[i].String(), s.machineAddrs(2)[i].String())
 		s.expectAnswer(plain.sockets, netip.AddrPortFrom(outside[i], 80), "world", plain.Status.Addrs[i])
-		if got, err := s.lookUp(s.resolverFor("n1", masked.sockets, i), "www.example.test.", outside[0]); !slices.Equal(got, outside[:1]) {
+		got, err := s.lookUp(s.resolverFor("n1", masked.sockets, i), "www.example.test.", outside[0])
+		if !slices.Equal(got, outside[:1]) {
 			t.Errorf("a pod resolves an outside name to %v, %v", got, err)
 		}
 	}
@@ -217,7 +237,9 @@ func TestSharedAddress(t *testing.T) {
 	s := newSite(t, ipv4)
 	s.configure = func(c *cluster.Config) { c.PodNetwork = cluster.PodNetwork{} }
 	s.startNodes("n1", "n2")
-	web, other, client := s.startPod("web", "n1", "web"), s.startPod("other", "n1", "other"), s.startPod("client", "n2", "client")
+	web := s.startPod("web", "n1", "web")
+	other := s.startPod("other", "n1", "other")
+	client := s.startPod("client", "n2", "client")
 	if web.Addr("").Addr() != s.machineAddrs(1)[0] || web.Addr("") == other.Addr("") {
 		t.Errorf("two pods of n1 are at %v and %v", web.Addr(""), other.Addr(""))
 	}

@@ -22,8 +22,8 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// spanSubnets puts n3 behind a router which, like a cloud, drops all packets whose source is not in the network that they come from.
-// The machines have the families of the site. It returns n3's addresses.
+// spanSubnets puts n3 behind a router which, like a cloud, drops all packets whose source is not in the network that
+// they come from. The machines have the families of the site. It returns n3's addresses.
 func (s *site) spanSubnets(change func(*cluster.Config)) (far []netip.Addr) {
 	router, n3 := s.host("world"), s.host("n3")
 	router.Ruleset() // skips without nft
@@ -89,7 +89,8 @@ func (s *site) expectBulk(from, to *pod, family int) {
 			c.Close()
 		}
 	}()
-	c, err := from.sockets.DialContext(s.ctx, "tcp", netip.AddrPortFrom(to.Status.Addrs[family], uint16(l.Addr().(*net.TCPAddr).Port)).String())
+	c, err := from.sockets.DialContext(s.ctx,
+		"tcp", netip.AddrPortFrom(to.Status.Addrs[family], uint16(l.Addr().(*net.TCPAddr).Port)).String())
 	s.must(err)
 	defer c.Close()
 	c.SetDeadline(time.Now().Add(time.Minute))
@@ -129,10 +130,14 @@ func TestPodsAcrossSubnets(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := newSite(t, c.machines)
 			farMachine := s.spanSubnets(func(cfg *cluster.Config) {
-				cfg.PodNetwork.Pods, cfg.PodNetwork.MTU, cfg.PodNetwork.Masquerade = dualStack, c.pathMTU, name == "both"
+				cfg.PodNetwork.Pods = dualStack
+				cfg.PodNetwork.MTU = c.pathMTU
+				cfg.PodNetwork.Masquerade = name == "both"
 			})
 			s.startNodes("n1", "n2", "n3")
-			web, near, far := s.startPod("web", "n1", "web"), s.startPod("near", "n2", "client"), s.startPod("far", "n3", "client")
+			web := s.startPod("web", "n1", "web")
+			near := s.startPod("near", "n2", "client")
+			far := s.startPod("far", "n3", "client")
 			service := s.putService("web")
 			for i := range dualStack {
 				vip := netip.AddrPortFrom(service.VIPs[i], 8000)
@@ -151,7 +156,8 @@ func TestPodsAcrossSubnets(t *testing.T) {
 			go serveNameAndClient(l, "n3")
 			for i, addr := range farMachine {
 				s.expectAnswer(web.sockets, netip.AddrPortFrom(addr, 80), "n3", s.machineAddrs(1)[i])
-				s.expectAnswer(s.host("world"), netip.AddrPortFrom(addr, service.Ports[0].NodePort), "web", netip.Addr{})
+				s.expectAnswer(s.host("world"), netip.AddrPortFrom(addr, service.Ports[0].NodePort),
+					"web", netip.Addr{})
 			}
 			// Neighbours need the tunnel only for a family that their machines lack.
 			if link := s.linkTowards("n2", web.Status.Addrs[0]); (link == uplink) != (name == "both") {
@@ -170,7 +176,8 @@ func TestPodsAcrossSubnets(t *testing.T) {
 	}
 }
 
-// tunnelled returns a VXLAN packet for a node, with a datagram to a pod's inbox. It has no checksum but that of the IP header.
+// tunnelled returns a VXLAN packet for a node, with a datagram to a pod's inbox. It has no checksum but that of the IP
+// header.
 func tunnelled(mac net.HardwareAddr, from, to netip.Addr, text string) []byte {
 	udp := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16([]byte{0, 1}, inboxPort), uint16(8+len(text)))
 	udp = append(append(udp, 0, 0), text...)
@@ -187,7 +194,9 @@ func TestOnlyNodesGetIntoTheTunnel(t *testing.T) {
 	s := newSite(t, ipv4)
 	far := s.spanSubnets(func(c *cluster.Config) { c.PodNetwork.Masquerade = true })[0]
 	s.startNodes("n1", "n3")
-	db, client, other := s.startPod("db", "n3", "db"), s.startPod("client", "n1", "client"), s.startPod("other", "n1", "other")
+	db := s.startPod("db", "n3", "db")
+	client := s.startPod("client", "n1", "client")
+	other := s.startPod("other", "n1", "other")
 	thief := podOn("n3", "thief")
 	thief.HostPorts = []scheduler.HostPort{{Port: 4789, Protocol: clusterparts.UDP}}
 	thief.PortMappings = []workload.PortMapping{{Host: 4789, Pod: inboxPort, Protocol: clusterparts.UDP}}
@@ -208,7 +217,12 @@ func TestOnlyNodesGetIntoTheTunnel(t *testing.T) {
 	for _, sender := range []struct {
 		text string
 		from clusterparts.Network
-	}{{"refused: the router", s.host("world")}, {"refused: no node", s.host("n2")}, {"refused: a pod", other.sockets}, {"node", s.host("n1")}} {
+	}{
+		{"refused: the router", s.host("world")},
+		{"refused: no node", s.host("n2")},
+		{"refused: a pod", other.sockets},
+		{"node", s.host("n1")},
+	} {
 		c, err := sender.from.DialContext(s.ctx, "udp", netip.AddrPortFrom(far, 4789).String())
 		s.must(err)
 		_, err = c.Write(tunnelled(mac, client.Status.Addrs[0], db.Status.Addrs[0], sender.text))
@@ -224,7 +238,8 @@ func TestOnlyNodesGetIntoTheTunnel(t *testing.T) {
 	fromPort, err := other.sockets.ListenPacket(s.ctx, "udp", ":4789")
 	s.must(err)
 	defer fromPort.Close()
-	_, err = fromPort.WriteTo([]byte("refused"), net.UDPAddrFromAddrPort(netip.AddrPortFrom(s.machineAddrs(worldHost)[0], inboxPort)))
+	_, err = fromPort.WriteTo([]byte("refused"),
+		net.UDPAddrFromAddrPort(netip.AddrPortFrom(s.machineAddrs(worldHost)[0], inboxPort)))
 	s.must(err)
 	s.flushInbox(outside, other.sockets, s.machineAddrs(worldHost)[0])
 	if outside.countPrefix("refused") > 0 {

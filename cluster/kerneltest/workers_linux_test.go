@@ -14,7 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy"
 )
 
-// These run apart from the tests that reopen a node at once: a child that is being forked holds all ports of this process.
+// These run apart from the tests that reopen a node at once: a child that is being forked holds all ports of this
+// process.
 func TestWorkers(t *testing.T) {
 	t.Run("AcrossSubnets", testWorkersAcrossSubnets)
 	t.Run("BehindNAT", testWorkerBehindNAT)
@@ -25,7 +26,8 @@ func TestWorkers(t *testing.T) {
 // twoWorkers returns a site with VXLAN, whose workers and pods are processes. The way to w2 is narrower than w1's link.
 func twoWorkers(t *testing.T) (s *sitetest.Site, w1, w2 *sitetest.Machine) {
 	t.Parallel()
-	s = sitetest.New(t, sitetest.IPv4, cluster.PodNetwork{Pods: sitetest.Both, VXLAN: cluster.VXLAN{Mode: cluster.VXLANCrossSubnet}}, "")
+	s = sitetest.New(t, sitetest.IPv4,
+		cluster.PodNetwork{Pods: sitetest.Both, VXLAN: cluster.VXLAN{Mode: cluster.VXLANCrossSubnet}}, "")
 	w1, w2 = s.Machine("w1", s.Router, ""), s.Machine("w2", s.Router, "")
 	s.Narrow(w2.Host, 1400)
 	s.Join(w1, w2)
@@ -102,9 +104,15 @@ func testFirstPacketBetweenWorkers(t *testing.T) {
 	closed.AdmitOnly("permitted")
 	everywhere, err := clusterparts.NewSelector(nil)
 	s.Must(err)
-	s.Stored(s.Server.ClusterPolicies.Put(s.Ctx, "open", netpolicy.ClusterPolicy{ // a worker that has not heard of a pod lets it in
+	s.Stored(s.Server.ClusterPolicies.Put(s.Ctx, "open", netpolicy.ClusterPolicy{
+		// A worker that has not heard of a pod lets it in.
 		Tier: netpolicy.Admin, Subject: netpolicy.ClusterPeer{Namespaces: everywhere, Pods: s.SelectApp("open")},
-		Ingress: []netpolicy.ClusterRule{{Action: netpolicy.Deny, Peers: []netpolicy.ClusterPeer{{Namespaces: everywhere, Pods: s.SelectApp("forbidden")}}}},
+		Ingress: []netpolicy.ClusterRule{
+			{
+				Action: netpolicy.Deny,
+				Peers:  []netpolicy.ClusterPeer{{Namespaces: everywhere, Pods: s.SelectApp("forbidden")}},
+			},
+		},
 	}))
 	s.Router.Nft(`table inet lossy { chain c { type filter hook forward priority 0; oifname "w2" tcp sport 7000 tcp flags & psh != 0 numgen inc mod 2 0 drop; }; }`)
 	var want []string

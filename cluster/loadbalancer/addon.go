@@ -20,16 +20,22 @@ import (
 
 const addonName = "loadbalancer"
 
-// Addon returns the addon "loadbalancer". One value may be given to several nodes. Those that have it share the addresses, and one
-// server assigns these and calls the Provider. The errors of cluster.Open are then joined *clusterparts.FieldErrors for cfg,
-// cluster.ErrNoStore, and those of announce.Open.
+// Addon returns the addon "loadbalancer". One value may be given to several nodes. Those that have it share the
+// addresses, and one server assigns these and calls the Provider. The errors of cluster.Open are then joined
+// *clusterparts.FieldErrors for cfg, cluster.ErrNoStore, and those of announce.Open.
 func Addon(cfg Config) cluster.Addon {
 	return cluster.Addon{Name: addonName, Open: func(n *cluster.Node) (cluster.Attachment, error) {
 		a, err := open(cfg, n)
 		if err != nil {
 			return cluster.Attachment{}, err
 		}
-		return cluster.Attachment{Run: a.run, ServeWorker: a.serveWorker, Shutdown: a.shutdown, Stats: a.stats, Close: a.close}, nil
+		return cluster.Attachment{
+			Run:         a.run,
+			ServeWorker: a.serveWorker,
+			Shutdown:    a.shutdown,
+			Stats:       a.stats,
+			Close:       a.close,
+		}, nil
 	}}
 }
 
@@ -61,7 +67,12 @@ func open(cfg Config, n *cluster.Node) (*addon, error) {
 	if n.KV == nil || n.Store != nil && n.Endpoints == nil {
 		return nil, fmt.Errorf("loadbalancer: it needs the node's store and endpoints: %w", cluster.ErrNoStore)
 	}
-	a := &addon{Config: cfg, node: n, log: own.Logger.With("addon", "loadbalancer"), ttl: timing.For(own.Failover).Lease}
+	a := &addon{
+		Config: cfg,
+		node:   n,
+		log:    own.Logger.With("addon", "loadbalancer"),
+		ttl:    timing.For(own.Failover).Lease,
+	}
 	if n.Store == nil {
 		return a, nil
 	}
@@ -72,7 +83,11 @@ func (a *addon) openAnnouncer() error {
 	if len(a.Pool) == 0 || a.Announce != nil {
 		return nil
 	}
-	announcer, err := announce.Open(announce.Config{Interfaces: a.Interfaces, NetNS: a.node.Config().PodNetwork.NetNS, Logger: a.log})
+	announcer, err := announce.Open(announce.Config{
+		Interfaces: a.Interfaces,
+		NetNS:      a.node.Config().PodNetwork.NetNS,
+		Logger:     a.log,
+	})
 	if err != nil {
 		return err
 	}

@@ -21,15 +21,16 @@ type leasingStore interface {
 	duty.Granter
 }
 
-// announceOwn offers this node as an announcer, and announces what the leader gives it for as long as the offer's lease lives. The leader
-// gives an address to another node only after that, so a node that is cut off is silent by then.
+// announceOwn offers this node as an announcer, and announces what the leader gives it for as long as the offer's lease
+// lives. The leader gives an address to another node only after that, so a node that is cut off is silent by then.
 func (a *addon) announceOwn(ctx context.Context, store leasingStore) error {
 	return duty.WithLease(ctx, store, a.ttl, func(ctx context.Context, lease raftstore.LeaseID) error {
 		if a.leaving.Load() {
 			<-ctx.Done()
 			return nil
 		}
-		if _, err := store.Put(ctx, announcerPrefix+a.node.Name(), []byte(offerValue), raftstore.OnLease(lease)); err != nil {
+		if _, err := store.Put(ctx, announcerPrefix+a.node.Name(), []byte(offerValue),
+			raftstore.OnLease(lease)); err != nil {
 			return err
 		}
 		err := a.followStatuses(ctx, store)
@@ -50,7 +51,8 @@ func (a *addon) followStatuses(ctx context.Context, store leasingStore) error {
 		if slices.Equal(addrs, announced) && !isFirst {
 			return nil
 		}
-		if a.node.Proxy != nil && len(addrs) > len(announced) { // the first packet is to find its rule; a broken proxy holds up no withdrawal
+		if a.node.Proxy != nil && len(addrs) > len(announced) {
+			// The first packet is to find its rule; a broken proxy holds up no withdrawal.
 			waiting, cancel := context.WithTimeout(ctx, a.ttl/10)
 			_ = a.node.Proxy.WaitRevision(waiting, rev)
 			cancel()
@@ -70,7 +72,8 @@ func (a *addon) followStatuses(ctx context.Context, store leasingStore) error {
 
 func (a *addon) setAnnounced(ctx context.Context, addrs []netip.Addr) error {
 	if err := retry.CatchPanic(func() error { return a.Announce(ctx, slices.Clone(addrs)) }); err != nil {
-		return fmt.Errorf("loadbalancer: announcing %v: %v", addrs, err) //nolint:errorlint // Follow would pass over a FieldError
+		return fmt.Errorf("loadbalancer: announcing %v: %v",
+			addrs, err) //nolint:errorlint // Follow would pass over a FieldError
 	}
 	a.announced.Store(int64(len(addrs)))
 	return nil

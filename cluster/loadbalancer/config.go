@@ -12,10 +12,12 @@ import (
 	"github.com/clusterparts/clusterparts/service"
 )
 
-// Config configures the addon. Give all nodes that have it the same, except for Interfaces and Announce. Pool or Provider is required.
+// Config configures the addon. Give all nodes that have it the same, except for Interfaces and Announce. Pool or
+// Provider is required.
 type Config struct {
-	// Pool has unused addresses of the nodes' own network, in either family. A service may ask for one by RequestedLoadBalancerIP, and
-	// for more by the annotations that service.LoadBalancers reads. It must not overlap the ranges of pods and services.
+	// Pool has unused addresses of the nodes' own network, in either family. A service may ask for one by
+	// RequestedLoadBalancerIP, and for more by the annotations that service.LoadBalancers reads. It must not overlap
+	// the ranges of pods and services.
 	Pool []netip.Prefix
 	// NamedPools are used only for services that ask for them, by name or by an address. They need Pool. Default: none.
 	NamedPools map[string][]netip.Prefix
@@ -23,31 +25,34 @@ type Config struct {
 	Class string
 	// Interfaces answer for the addresses. Default: each interface for those in its own subnets.
 	Interfaces []string
-	// Announce takes the place of ARP and Neighbor Discovery, for instance to speak BGP or to move a cloud's floating address. It gets
-	// all addresses that this node is to attract from now on, and none when the node has lost touch with the cluster or stops. After an
-	// error it is called again. Calls are sequential. Default: package service/announce, which needs Linux and CAP_NET_RAW.
+	// Announce takes the place of ARP and Neighbor Discovery, for instance to speak BGP or to move a cloud's floating
+	// address. It gets all addresses that this node is to attract from now on, and none when the node has lost touch
+	// with the cluster or stops. After an error it is called again. Calls are sequential. Default: package
+	// service/announce, which needs Linux and CAP_NET_RAW.
 	Announce func(ctx context.Context, addrs []netip.Addr) error
 
 	// Provider serves the services of its own class. Default: none.
 	Provider *Provider
 
-	// Workers selects the workers that take traffic from outside, by NodeInfo.Labels and their host name; the labels that a worker gives
-	// itself do not count. Such a worker announces a service, or is given to the Provider, only while it has one of its endpoints. All
-	// servers then need the addon. Default: none; the addon is idle on workers, and the servers pass traffic on to them.
+	// Workers selects the workers that take traffic from outside, by NodeInfo.Labels and their host name; the labels
+	// that a worker gives itself do not count. Such a worker announces a service, or is given to the Provider, only
+	// while it has one of its endpoints. All servers then need the addon. Default: none; the addon is idle on workers,
+	// and the servers pass traffic on to them.
 	Workers *clusterparts.Selector
 }
 
-// Provider is a load balancer outside the cluster. One node at a time calls its functions, and never twice at once for a service. After
-// an error or a panic, which shows in the service's [Status], a call is repeated with backoff. So is one whose outcome was lost with its
-// node, so both must be idempotent. Each call has 5 minutes.
+// Provider is a load balancer outside the cluster. One node at a time calls its functions, and never twice at once for
+// a service. After an error or a panic, which shows in the service's [Status], a call is repeated with backoff. So is
+// one whose outcome was lost with its node, so both must be idempotent. Each call has 5 minutes.
 type Provider struct {
-	// Class is the LoadBalancerClass of its services. It must differ from Config.Class if there is a Pool. Default: those without one.
+	// Class is the LoadBalancerClass of its services. It must differ from Config.Class if there is a Pool. Default:
+	// those without one.
 	Class string
-	// Ensure makes or updates the balancer of a service, which sends to the service's node ports on the nodes. It is called when
-	// the service or the nodes have changed. It must not modify its arguments. Required.
+	// Ensure makes or updates the balancer of a service, which sends to the service's node ports on the nodes. It is
+	// called when the service or the nodes have changed. It must not modify its arguments. Required.
 	Ensure func(ctx context.Context, s clusterparts.Service, nodes []clusterparts.Node) (Provided, error)
-	// Release removes the balancer of the service namespace/name, which is gone or has another type. It follows each Ensure, also one
-	// that has failed, and also if no node ran as the service was deleted. Required.
+	// Release removes the balancer of the service namespace/name, which is gone or has another type. It follows each
+	// Ensure, also one that has failed, and also if no node ran as the service was deleted. Required.
 	Release func(ctx context.Context, key string) error
 }
 
@@ -55,8 +60,8 @@ type Provider struct {
 type Provided struct {
 	Addrs    []netip.Addr
 	Hostname string
-	// Direct means that packets arrive at the nodes with Addrs as their destination. These then become the service's LoadBalancerIPs,
-	// which the nodes' proxies serve, also for pods. Otherwise they appear only in its [Status].
+	// Direct means that packets arrive at the nodes with Addrs as their destination. These then become the service's
+	// LoadBalancerIPs, which the nodes' proxies serve, also for pods. Otherwise they appear only in its [Status].
 	Direct bool
 }
 
@@ -105,7 +110,10 @@ func (c *Config) newPools() *service.LoadBalancers {
 		pool, _ := service.NewPool(service.PoolConfig{Prefixes: prefixes})
 		return pool
 	}
-	pools := &service.LoadBalancers{Pools: map[string]*service.Pool{c.Class: newPool(c.Pool)}, NamedPools: map[string]*service.Pool{}}
+	pools := &service.LoadBalancers{
+		Pools:      map[string]*service.Pool{c.Class: newPool(c.Pool)},
+		NamedPools: map[string]*service.Pool{},
+	}
 	for name, prefixes := range c.NamedPools {
 		pools.NamedPools[name] = newPool(prefixes)
 	}

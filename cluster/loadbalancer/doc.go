@@ -4,10 +4,11 @@
 //		Pool: []netip.Prefix{netip.MustParsePrefix("192.168.0.240/28")},
 //	}))
 //
-// An address from a pool is announced by one live node, through ARP and Neighbor Discovery, and that node's proxy takes its traffic to
-// the endpoints. Another node takes over when that one shuts down, or has died or been cut off for the length of a lease. Connections
-// through the old node break then. A [Provider] gets the addresses elsewhere, such as from a cloud.
+// An address from a pool is announced by one live node, through ARP and Neighbor Discovery, and that node's proxy takes
+// its traffic to the endpoints. Another node takes over when that one shuts down, or has died or been cut off for the
+// length of a lease. Connections through the old node break then. A [Provider] gets the addresses elsewhere, such as
+// from a cloud.
 //
-// The addresses appear in Service.LoadBalancerIPs. [Statuses] also says which node announces them, or why there are none.
-// docs/ingress.md is the guide.
+// The addresses appear in Service.LoadBalancerIPs. [Statuses] also says which node announces them, or why there are
+// none. docs/ingress.md is the guide.
 package loadbalancer

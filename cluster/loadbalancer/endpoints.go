@@ -26,7 +26,8 @@ func (e *localEndpoints) nodesOf(service string) map[string]bool {
 func (e *localEndpoints) follow(ctx context.Context, services clusterparts.Watch[clusterparts.Service]) error {
 	remove := func(key string) error { e.nodes.Delete(key); return nil } //nolint:unparam // the form that Follow takes
 	set := func(s clusterparts.Service) error {
-		if s.ExternalPolicy != clusterparts.PolicyLocal && (!e.followsAll || s.EffectiveType() != clusterparts.TypeLoadBalancer) {
+		if s.ExternalPolicy != clusterparts.PolicyLocal &&
+			(!e.followsAll || s.EffectiveType() != clusterparts.TypeLoadBalancer) {
 			return remove(s.Key())
 		}
 		nodes := map[string]bool{}
@@ -41,5 +42,8 @@ func (e *localEndpoints) follow(ctx context.Context, services clusterparts.Watch
 		e.changed(s.Key())
 		return nil
 	}
-	return clusterparts.Follow(ctx, func(rev uint64) error { e.synced.Set(rev); return nil }, clusterparts.In(services, set, remove))
+	return clusterparts.Follow(ctx, func(rev uint64) error {
+		e.synced.Set(rev)
+		return nil
+	}, clusterparts.In(services, set, remove))
 }

@@ -72,7 +72,8 @@ func (a *addon) lead(ctx context.Context, held *raftstore.Held) (err error) {
 // catchUp makes the caches show the leader's own writes.
 func (l *leader) catchUp(ctx context.Context) error {
 	rev := l.node.Store.Revision()
-	return errors.Join(l.services.WaitRevision(ctx, rev), l.statuses.WaitRevision(ctx, rev), l.nodes.WaitRevision(ctx, rev), l.announcers.WaitRevision(ctx, rev))
+	return errors.Join(l.services.WaitRevision(ctx, rev), l.statuses.WaitRevision(ctx, rev),
+		l.nodes.WaitRevision(ctx, rev), l.announcers.WaitRevision(ctx, rev))
 }
 
 func (a *addon) isExcluded(n cluster.NodeInfo) bool {
@@ -117,7 +118,8 @@ func signalChanges[T any](ctx context.Context, w clusterparts.Watch[T], changed 
 	return clusterparts.ErrWatchEnded
 }
 
-// applyPlan writes in the plan's order and stops at the first error, so that an address is never stored before it has been freed.
+// applyPlan writes in the plan's order and stops at the first error, so that an address is never stored before it has
+// been freed.
 func (l *leader) applyPlan(ctx context.Context, endpoints *localEndpoints) error {
 	if err := l.catchUp(ctx); err != nil {
 		return err
@@ -128,7 +130,8 @@ func (l *leader) applyPlan(ctx context.Context, endpoints *localEndpoints) error
 	}
 	isWanted := map[string]bool{}
 	for _, row := range l.services.By(byType, string(clusterparts.TypeLoadBalancer)) {
-		if isOfClass(&row.Value, l.Class) && !in.stored[row.Key].Provided { // a provider first releases what an earlier service had
+		if isOfClass(&row.Value, l.Class) && !in.stored[row.Key].Provided {
+			// A provider first releases what an earlier service had.
 			in.services, isWanted[row.Key] = append(in.services, row.Value), true
 		}
 	}

@@ -42,7 +42,11 @@ func simulate(t *testing.T, configure func(node string) loadbalancer.Config, tes
 // put returns a service's status and LoadBalancerIPs a while after it was put.
 func (l lab) put(name, requested string) (loadbalancer.Status, []netip.Addr) {
 	n, key := l.Node("n1"), "default/"+name
-	s := clusterparts.Service{Type: clusterparts.TypeLoadBalancer, RequestedLoadBalancerIP: requested, Ports: []clusterparts.ServicePort{{Port: 80}}}
+	s := clusterparts.Service{
+		Type:                    clusterparts.TypeLoadBalancer,
+		RequestedLoadBalancerIP: requested,
+		Ports:                   []clusterparts.ServicePort{{Port: 80}},
+	}
 	if _, err := n.Services.Put(l.Context(), key, s); err != nil {
 		l.Fatal(err)
 	}
@@ -57,24 +61,28 @@ func TestOneNodeAtATimeAnnouncesAnAddress(t *testing.T) {
 	announcers := map[netip.Addr]string{}
 	announcerOf := func(addr netip.Addr) string { mu.Lock(); defer mu.Unlock(); return announcers[addr] }
 	simulate(t, func(node string) loadbalancer.Config {
-		return loadbalancer.Config{Pool: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/28")}, Announce: func(_ context.Context, addrs []netip.Addr) error {
-			mu.Lock()
-			defer mu.Unlock()
-			for addr, by := range announcers {
-				if by == node {
-					delete(announcers, addr)
-				} else if slices.Contains(addrs, addr) {
-					t.Errorf("%s and %s announce %v", by, node, addr)
+		return loadbalancer.Config{
+			Pool: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/28")},
+			Announce: func(_ context.Context, addrs []netip.Addr) error {
+				mu.Lock()
+				defer mu.Unlock()
+				for addr, by := range announcers {
+					if by == node {
+						delete(announcers, addr)
+					} else if slices.Contains(addrs, addr) {
+						t.Errorf("%s and %s announce %v", by, node, addr)
+					}
 				}
-			}
-			for _, addr := range addrs {
-				announcers[addr] = node
-			}
-			return nil
-		}}
+				for _, addr := range addrs {
+					announcers[addr] = node
+				}
+				return nil
+			},
+		}
 	}, func(l lab) {
 		status, addrs := l.put("web", "")
-		if len(addrs) != 1 || !slices.Equal(addrs, status.Addrs) || status.Node == "" || announcerOf(addrs[0]) != status.Node {
+		if len(addrs) != 1 || !slices.Equal(addrs, status.Addrs) || status.Node == "" ||
+			announcerOf(addrs[0]) != status.Node {
 			t.Fatalf("%+v, %v", status, addrs)
 		}
 		if rival, got := l.put("a", addrs[0].String()); len(got) > 0 || rival.Problem == "" {
@@ -98,7 +106,9 @@ func TestAProviderIsAskedUntilItHasReleased(t *testing.T) {
 	var isBroken, exists atomic.Bool
 	provided := []netip.Addr{netip.MustParseAddr("198.51.100.7")}
 	provider := &loadbalancer.Provider{
-		Ensure: func(_ context.Context, s clusterparts.Service, nodes []clusterparts.Node) (loadbalancer.Provided, error) {
+		Ensure: func(
+			_ context.Context, s clusterparts.Service, nodes []clusterparts.Node,
+		) (loadbalancer.Provided, error) {
 			exists.Store(true)
 			if isBroken.Load() || len(nodes) != 3 || s.Ports[0].NodePort == 0 {
 				return loadbalancer.Provided{}, errors.New("over quota")
@@ -120,7 +130,8 @@ func TestAProviderIsAskedUntilItHasReleased(t *testing.T) {
 		n := l.Node("n1")
 		_, err := n.Services.Delete(l.Context(), "default/web")
 		time.Sleep(failover)
-		if _, gone := loadbalancer.Statuses(n.Store).Get(l.Context(), "default/web"); err != nil || gone == nil || exists.Load() {
+		_, gone := loadbalancer.Statuses(n.Store).Get(l.Context(), "default/web")
+		if err != nil || gone == nil || exists.Load() {
 			t.Errorf("after the deletion: %v, %v, %v", err, gone, exists.Load())
 		}
 	})
@@ -156,9 +167,13 @@ func TestAddressGoesToTheNextServiceWhenItsOwnChangesType(t *testing.T) {
 		if status, addrs := l.put("c", ""); status.Problem == "" || len(addrs) > 0 {
 			t.Errorf("the pool is used up, and the third has %+v", status)
 		}
-		l.check(l.Node("n1").Services.Update(l.Context(), "default/a", func(s *clusterparts.Service) error { s.Type = clusterparts.TypeClusterIP; return nil }))
+		l.check(l.Node("n1").Services.Update(l.Context(), "default/a", func(s *clusterparts.Service) error {
+			s.Type = clusterparts.TypeClusterIP
+			return nil
+		}))
 		heir := l.status("c")
-		if a, _ := l.Node("n1").Services.Get(l.Context(), "default/a"); len(a.Value.LoadBalancerIPs) > 0 || !slices.Equal(heir.Addrs, first.Addrs) || heir.Problem != "" {
+		a, _ := l.Node("n1").Services.Get(l.Context(), "default/a")
+		if len(a.Value.LoadBalancerIPs) > 0 || !slices.Equal(heir.Addrs, first.Addrs) || heir.Problem != "" {
 			t.Errorf("the first has %v, and the third %+v", a.Value.LoadBalancerIPs, heir)
 		}
 	})
@@ -168,7 +183,10 @@ func TestAddressThatWasSetByHandStays(t *testing.T) {
 	simulate(t, smallPool(func(string, []netip.Addr) {}), func(l lab) {
 		n := l.Node("n1")
 		for _, addr := range []string{"192.0.2.8", "192.0.2.9"} { // one of them is the pool's first choice
-			s := clusterparts.Service{Type: clusterparts.TypeLoadBalancer, Ports: []clusterparts.ServicePort{{Port: 80}}}
+			s := clusterparts.Service{
+				Type:  clusterparts.TypeLoadBalancer,
+				Ports: []clusterparts.ServicePort{{Port: 80}},
+			}
 			old := s
 			old.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr(addr)}
 			l.check(n.Store.Update(l.Context(), func(tx *raftstore.Tx) error {
@@ -207,15 +225,20 @@ func TestLocalServiceIsAnnouncedWhereItsEndpointIs(t *testing.T) {
 	simulate(t, smallPool(func(string, []netip.Addr) {}), func(l lab) {
 		n := l.Node("n1")
 		l.check(n.Services.Put(l.Context(), "default/web", clusterparts.Service{
-			Type: clusterparts.TypeLoadBalancer, ExternalPolicy: clusterparts.PolicyLocal, Ports: []clusterparts.ServicePort{{Port: 80}},
+			Type:           clusterparts.TypeLoadBalancer,
+			ExternalPolicy: clusterparts.PolicyLocal,
+			Ports:          []clusterparts.ServicePort{{Port: 80}},
 		}))
-		if status := l.status("web"); len(status.Addrs) != 1 || status.Node != "" || !strings.Contains(status.Problem, "Local") {
+		status := l.status("web")
+		if len(status.Addrs) != 1 || status.Node != "" || !strings.Contains(status.Problem, "Local") {
 			t.Errorf("without an endpoint: %+v", status)
 		}
 		for _, node := range []string{"n3", "n2"} {
 			l.check(n.Slices.Put(l.Context(), "default/web", clusterparts.EndpointSlice{
 				Service: "web", Ports: []clusterparts.EndpointPort{{Port: 80}},
-				Endpoints: []clusterparts.Endpoint{{Addr: netip.MustParseAddr("198.51.100.1"), Node: node, Ready: true, Serving: true}},
+				Endpoints: []clusterparts.Endpoint{
+					{Addr: netip.MustParseAddr("198.51.100.1"), Node: node, Ready: true, Serving: true},
+				},
 			}))
 			if status := l.status("web"); status.Node != node || status.Problem != "" {
 				t.Errorf("with an endpoint on %s: %+v", node, status)

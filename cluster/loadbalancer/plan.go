@@ -19,7 +19,8 @@ type planInput struct {
 	nodesOf    func(service string) map[string]bool // see localEndpoints
 }
 
-// plan returns the status of each service. A service keeps its addresses, and these keep their node, for as long as they can.
+// plan returns the status of each service. A service keeps its addresses, and these keep their node, for as long as
+// they can.
 func plan(pools *service.LoadBalancers, in planInput) []Status {
 	statuses := assignAddresses(pools, in)
 	load, nodeOf := map[string]int{}, map[netip.Addr]string{} // services that share an address share its node
@@ -49,7 +50,8 @@ func plan(pools *service.LoadBalancers, in planInput) []Status {
 			case len(able) > 0:
 				place(s, slices.MinFunc(able, func(a, b string) int { return load[a] - load[b] }))
 			case len(in.announcers) > 0 && in.services[i].ExternalPolicy == clusterparts.PolicyLocal:
-				s.Problem = cmp.Or(s.Problem, "its ExternalPolicy is Local, and no node that can announce it has one of its endpoints")
+				s.Problem = cmp.Or(s.Problem,
+					"its ExternalPolicy is Local, and no node that can announce it has one of its endpoints")
 			default:
 				s.Problem = cmp.Or(s.Problem, "no node can announce it")
 			}
@@ -58,7 +60,8 @@ func plan(pools *service.LoadBalancers, in planInput) []Status {
 	return statuses
 }
 
-// ableNodes returns those that would not drop the service's traffic. Endpoints that are ready go before those that are stopping.
+// ableNodes returns those that would not drop the service's traffic. Endpoints that are ready go before those that are
+// stopping.
 func (in *planInput) ableNodes(s *clusterparts.Service) []string {
 	if s.ExternalPolicy != clusterparts.PolicyLocal && len(in.servers) > 0 {
 		return in.servers

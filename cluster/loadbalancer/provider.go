@@ -50,7 +50,8 @@ func (p *providerTerm) queueMoved(ctx context.Context, due func(string)) error {
 	return p.endpoints.follow(ctx, p.node.Endpoints.Watch)
 }
 
-// queueProvided queues the services that have a balancer, at first and whenever a node changes, and each whose status is gone.
+// queueProvided queues the services that have a balancer, at first and whenever a node changes, and each whose status
+// is gone.
 func (p *providerTerm) queueProvided(ctx context.Context, due func(string)) error {
 	nodesChanged := true
 	noteChange := func() error { nodesChanged = true; return nil } //nolint:unparam // the form that Follow takes
@@ -64,7 +65,9 @@ func (p *providerTerm) queueProvided(ctx context.Context, due func(string)) erro
 		return nil
 	}
 	return clusterparts.Follow(ctx, sync,
-		clusterparts.In(p.nodes.Watch, func(cluster.NodeInfo) error { return noteChange() }, func(string) error { return noteChange() }),
+		clusterparts.In(p.nodes.Watch, func(cluster.NodeInfo) error { return noteChange() }, func(string) error {
+			return noteChange()
+		}),
 		clusterparts.In(p.statuses.Watch, nil, func(key string) error { due(key); return nil }))
 }
 
@@ -75,14 +78,17 @@ func (p *providerTerm) reconcileService(ctx context.Context, key string) (time.D
 	row, exists := p.services.Get(key)
 	status, hasStatus := p.statuses.Get(key)
 	switch isWanted := exists && isOfClass(&row.Value, p.Provider.Class); {
-	case hasStatus && !status.Value.Provided && len(p.Pool) > 0: // the pools' planner removes it, if it is of an earlier service
+	case hasStatus && !status.Value.Provided && len(p.Pool) > 0:
+		// The pools' planner removes it, if it is of an earlier service.
 		return 0, nil
 	case isWanted:
 		return 0, p.ensure(ctx, row.Value, status.Value)
 	case status.Value.Provided:
 		p.ensured.Delete(key)
-		if err := callProvider(ctx, func(ctx context.Context) error { return p.Provider.Release(ctx, key) }); err != nil {
-			return 0, p.recordFailure(ctx, status.Value, row.Value.LoadBalancerIPs, fmt.Errorf("releasing its balancer: %w", err))
+		err := callProvider(ctx, func(ctx context.Context) error { return p.Provider.Release(ctx, key) })
+		if err != nil {
+			return 0, p.recordFailure(ctx, status.Value, row.Value.LoadBalancerIPs,
+				fmt.Errorf("releasing its balancer: %w", err))
 		}
 		return 0, p.forget(ctx, key)
 	}
@@ -105,7 +111,8 @@ func (p *providerTerm) ensure(ctx context.Context, s clusterparts.Service, store
 	serving := p.endpoints.nodesOf(s.Key())
 	var nodes []clusterparts.Node
 	for _, row := range p.nodes.All() {
-		if _, serves := serving[row.Key]; row.Value.Status.State.HasLease() && (serves || !row.Value.Status.Worker) && !p.isExcluded(row.Value) {
+		_, serves := serving[row.Key]
+		if row.Value.Status.State.HasLease() && (serves || !row.Value.Status.Worker) && !p.isExcluded(row.Value) {
 			nodes = append(nodes, row.Value.ForNetwork())
 		}
 	}
@@ -130,7 +137,12 @@ func (p *providerTerm) ensure(ctx context.Context, s clusterparts.Service, store
 		last.arguments = string(arguments)
 		p.ensured.Store(s.Key(), last)
 	}
-	status := Status{Service: s.Key(), Provided: true, Addrs: append([]netip.Addr(nil), last.result.Addrs...), Hostname: last.result.Hostname}
+	status := Status{
+		Service:  s.Key(),
+		Provided: true,
+		Addrs:    append([]netip.Addr(nil), last.result.Addrs...),
+		Hostname: last.result.Hostname,
+	}
 	var served []netip.Addr
 	if last.result.Direct {
 		served = status.Addrs

@@ -34,7 +34,8 @@ type Status struct {
 // Key is that of the service.
 func (s Status) Key() string { return s.Service }
 
-// Statuses returns the table of statuses, by the services' keys, in a node's or a client's store. It is for reading. It does no I/O.
+// Statuses returns the table of statuses, by the services' keys, in a node's or a client's store. It is for reading. It
+// does no I/O.
 func Statuses(store table.Store) *table.Table[Status] {
 	return table.NewOn[Status](store, statusPrefix)
 }

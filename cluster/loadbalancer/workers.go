@@ -31,14 +31,17 @@ func (a *addon) serveWorker(ctx context.Context, worker string, c net.Conn) {
 			return fmt.Errorf("loadbalancer.Config.Workers of %s does not select %s", a.node.Name(), worker)
 		}
 		if len(t.Then) == 1 && t.Then[0].Key == announcerPrefix+worker {
-			if op := t.Then[0]; op.Kind == raftstore.DeleteKey || op.Kind == raftstore.PutKey && op.Lease != 0 && string(op.Value) == offerValue {
+			op := t.Then[0]
+			if op.Kind == raftstore.DeleteKey ||
+				op.Kind == raftstore.PutKey && op.Lease != 0 && string(op.Value) == offerValue {
 				t.Then = nil
 			}
 		}
 		return reads.Check([]string{worker}, t)
 	}
 	// It needs one lease. Earlier ones may have yet to run out.
-	_ = a.node.Store.ServeGuest(ctx, c, raftstore.Guest{Name: addonName + "/" + worker, Check: check, Leases: 4}) // the worker dials again
+	// The worker dials again.
+	_ = a.node.Store.ServeGuest(ctx, c, raftstore.Guest{Name: addonName + "/" + worker, Check: check, Leases: 4})
 }
 
 // toServer is a network on which every address is the addon of a worker's server.
@@ -71,7 +74,12 @@ func (a *addon) announceAsWorker(ctx context.Context) error {
 	if err := a.openAnnouncer(); err != nil {
 		return err
 	}
-	guest, err := client.Open(client.Config{Servers: []string{"server:1"}, OnlyServers: true, Network: toServer{node: a.node}, Timeout: min(a.ttl/2, time.Minute)})
+	guest, err := client.Open(client.Config{
+		Servers:     []string{"server:1"},
+		OnlyServers: true,
+		Network:     toServer{node: a.node},
+		Timeout:     min(a.ttl/2, time.Minute),
+	})
 	if err != nil {
 		return err
 	}

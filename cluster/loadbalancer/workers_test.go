@@ -19,37 +19,56 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/client"
 )
 
-// simulateWorkers has the service web, of the ExternalPolicy Local, with a pod on each of two workers. Both call themselves "edge".
+// simulateWorkers has the service web, of the ExternalPolicy Local, with a pod on each of two workers. Both call
+// themselves "edge".
 func simulateWorkers(t *testing.T, configure func(node string) loadbalancer.Config, test func(lab)) {
 	synctest.Test(t, func(t *testing.T) {
 		defer time.Sleep(time.Minute) // the timers of raft and memberlist run out
 		edge, web := clusterparts.Labels{"edge": "true"}, clusterparts.Labels{"app": "web"}
-		c, err := cluster.Local(t.Context(), cluster.LocalConfig{Nodes: 1, Workers: 2, InMemory: true, Node: cluster.Config{Token: cluster.NewCluster}, Configure: func(c *cluster.Config) {
-			cfg := configure(c.Name)
-			cfg.Workers, _ = clusterparts.NewSelector(edge)
-			c.Addons = []cluster.Addon{loadbalancer.Addon(cfg)}
-			if c.Name != "n1" {
-				c.Labels, c.Run = edge, func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
-			}
-		}})
+		c, err := cluster.Local(t.Context(), cluster.LocalConfig{
+			Nodes:    1,
+			Workers:  2,
+			InMemory: true,
+			Node:     cluster.Config{Token: cluster.NewCluster},
+			Configure: func(c *cluster.Config) {
+				cfg := configure(c.Name)
+				cfg.Workers, _ = clusterparts.NewSelector(edge)
+				c.Addons = []cluster.Addon{loadbalancer.Addon(cfg)}
+				if c.Name != "n1" {
+					c.Labels = edge
+					c.Run = func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
+				}
+			},
+		})
 		l := lab{t, c}
 		l.check(nil, err)
 		defer c.Close()
-		l.check(l.Node("n1").Sets.Put(l.Context(), "default/web", workload.Set{Kind: workload.DaemonSet, Pod: workload.Pod{Labels: web}}))
+		l.check(l.Node("n1").Sets.Put(l.Context(), "default/web", workload.Set{
+			Kind: workload.DaemonSet,
+			Pod:  workload.Pod{Labels: web},
+		}))
 		l.check(l.Node("n1").Services.Put(l.Context(), "default/web", clusterparts.Service{
-			Type: clusterparts.TypeLoadBalancer, ExternalPolicy: clusterparts.PolicyLocal, Selector: web, Ports: []clusterparts.ServicePort{{Port: 80}},
+			Type:           clusterparts.TypeLoadBalancer,
+			ExternalPolicy: clusterparts.PolicyLocal,
+			Selector:       web,
+			Ports:          []clusterparts.ServicePort{{Port: 80}},
 		}))
 		test(l)
 	})
 }
 
 func (l lab) labelEdge(worker, value string) {
-	l.check(l.Node("n1").Nodes.Update(l.Context(), worker, func(n *cluster.NodeInfo) error { n.Labels = clusterparts.Labels{"edge": value}; return nil }))
+	l.check(l.Node("n1").Nodes.Update(l.Context(), worker, func(n *cluster.NodeInfo) error {
+		n.Labels = clusterparts.Labels{"edge": value}
+		return nil
+	}))
 }
 
 func TestSelectedWorkersAnnounceTheirServices(t *testing.T) {
 	var announcers sync.Map
-	simulateWorkers(t, smallPool(func(node string, addrs []netip.Addr) { announcers.Store(node, len(addrs) > 0) }), func(l lab) {
+	simulateWorkers(t, smallPool(func(node string, addrs []netip.Addr) {
+		announcers.Store(node, len(addrs) > 0)
+	}), func(l lab) {
 		expect := func(want string) {
 			l.Helper()
 			time.Sleep(2 * failover)
@@ -92,7 +111,11 @@ func (n addonNetwork) DialContext(ctx context.Context, _, _ string) (net.Conn, e
 
 func TestWorkerWritesOnlyItsOffer(t *testing.T) {
 	simulateWorkers(t, smallPool(func(string, []netip.Addr) {}), func(l lab) {
-		c, err := client.Open(client.Config{Servers: []string{"server:1"}, OnlyServers: true, Network: addonNetwork{worker: l.Node("w1")}})
+		c, err := client.Open(client.Config{
+			Servers:     []string{"server:1"},
+			OnlyServers: true,
+			Network:     addonNetwork{worker: l.Node("w1")},
+		})
 		l.check(nil, err)
 		defer c.Close()
 		expectDenial := func(_ any, err error) {
@@ -118,7 +141,9 @@ func TestWorkerWritesOnlyItsOffer(t *testing.T) {
 func TestProviderGetsTheSelectedWorkersThatHaveEndpoints(t *testing.T) {
 	var given atomic.Value
 	provider := &loadbalancer.Provider{
-		Ensure: func(_ context.Context, _ clusterparts.Service, nodes []clusterparts.Node) (loadbalancer.Provided, error) {
+		Ensure: func(
+			_ context.Context, _ clusterparts.Service, nodes []clusterparts.Node,
+		) (loadbalancer.Provided, error) {
 			names := ""
 			for _, n := range nodes {
 				names += n.Name
@@ -128,7 +153,9 @@ func TestProviderGetsTheSelectedWorkersThatHaveEndpoints(t *testing.T) {
 		},
 		Release: func(context.Context, string) error { return nil },
 	}
-	simulateWorkers(t, func(string) loadbalancer.Config { return loadbalancer.Config{Provider: provider} }, func(l lab) {
+	simulateWorkers(t, func(string) loadbalancer.Config {
+		return loadbalancer.Config{Provider: provider}
+	}, func(l lab) {
 		l.labelEdge("w2", "true")
 		time.Sleep(failover)
 		if given.Load() != "n1w2" {

@@ -71,14 +71,28 @@ func (l *leader) createMachine(ctx context.Context, m machine) error {
 		return l.updateRecord(ctx, m.name, func(r *record) { r.Phase = deleting })
 	}
 	// The token has to last for the call, and then for the join.
-	token, err := l.node.Credentials.CreateToken(ctx, cluster.TokenOptions{Role: cluster.WorkerRole, Name: m.name, TTL: 2 * l.Timeout, Node: new(g.operatorsPart())})
+	token, err := l.node.Credentials.CreateToken(ctx, cluster.TokenOptions{
+		Role: cluster.WorkerRole,
+		Name: m.name,
+		TTL:  2 * l.Timeout,
+		Node: new(g.operatorsPart()),
+	})
 	if err != nil {
 		return fmt.Errorf("making its token: %w", err)
 	}
-	if err := l.updateRecord(ctx, m.name, func(r *record) { r.Tokens = append(r.Tokens, state.TokenID(token)) }); err != nil {
+	if err := l.updateRecord(ctx, m.name, func(r *record) {
+		r.Tokens = append(r.Tokens, state.TokenID(token))
+	}); err != nil {
 		return err
 	}
-	wanted := Machine{Name: m.name, Group: g.Name, Cluster: l.node.Config().Cluster, Join: l.serverAddrs(), Token: token, Resources: maps.Clone(g.Resources)}
+	wanted := Machine{
+		Name:      m.name,
+		Group:     g.Name,
+		Cluster:   l.node.Config().Cluster,
+		Join:      l.serverAddrs(),
+		Token:     token,
+		Resources: maps.Clone(g.Resources),
+	}
 	err = l.callProvider(ctx, l.Timeout, func(ctx context.Context) error { return l.Provider.Create(ctx, wanted) })
 	next := created
 	if ctx.Err() != nil { // the next leader asks again
@@ -102,8 +116,8 @@ func (l *leader) serverAddrs() (addrs []string) {
 	return addrs
 }
 
-// deleteMachine looks again before each step that cannot be undone: the call may have waited for its turn, and the node can get a pod
-// until it is forgotten. The next plan takes such a machine back.
+// deleteMachine looks again before each step that cannot be undone: the call may have waited for its turn, and the node
+// can get a pod until it is forgotten. The next plan takes such a machine back.
 func (l *leader) deleteMachine(ctx context.Context, m machine) error {
 	if err := l.deleteTokens(ctx, m.Tokens); err != nil {
 		return err
@@ -112,7 +126,9 @@ func (l *leader) deleteMachine(ctx context.Context, m machine) error {
 		ctx, cancel := context.WithTimeout(ctx, l.Timeout+l.node.Config().Failover)
 		defer cancel()
 		// Forget would revoke the key of a worker that has its lease, and that row would stay for good.
-		if _, err := l.env.Store.Update(ctx, func(tx *raftstore.Tx) error { trust.DropWorkerTx(tx, m.name); return nil }, l.env.Fenced()); err != nil {
+		_, err := l.env.Store.Update(ctx, func(tx *raftstore.Tx) error { trust.DropWorkerTx(tx, m.name); return nil },
+			l.env.Fenced())
+		if err != nil {
 			return err
 		}
 		return l.node.Forget(ctx, m.name)

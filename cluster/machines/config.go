@@ -19,20 +19,21 @@ import (
 type Config struct {
 	// Provider is required.
 	Provider Provider
-	// Groups are the kinds of machine. At least one is required. Machines of a group that is no longer listed never count as idle.
+	// Groups are the kinds of machine. At least one is required. Machines of a group that is no longer listed never
+	// count as idle.
 	Groups []Group
 	// Join has the host:port addresses at which machines reach the servers. Default: those that the servers advertise.
 	Join []string
 
 	// Interval is how often the addon lists the machines and plans: 10 ms to 1 h. Default 10 s.
 	Interval time.Duration
-	// Timeout is how long a machine may take to be created, to be listed, to join and to be drained, and how long it may be Lost:
-	// 1 s to 24 h, and at least twice Interval. Default 15 min.
+	// Timeout is how long a machine may take to be created, to be listed, to join and to be drained, and how long it
+	// may be Lost: 1 s to 24 h, and at least twice Interval. Default 15 min.
 	Timeout time.Duration
 	// IdleAfter is how long a machine is idle before it is drained: at least Interval. Default 10 min.
 	IdleAfter time.Duration
-	// IdleBelow makes a machine idle while its pods, without those of DaemonSets, request less than this share of each resource:
-	// at most 1. Default 0.5; negative: only while it has no such pods.
+	// IdleBelow makes a machine idle while its pods, without those of DaemonSets, request less than this share of each
+	// resource: at most 1. Default 0.5; negative: only while it has no such pods.
 	IdleBelow float64
 }
 
@@ -40,7 +41,8 @@ type Config struct {
 type Group struct {
 	// Name is a DNS label of at most 50 characters, with which the names of its machines begin. Required.
 	Name string
-	// Min and Max bound the number of machines. Max is required: 1 to 100,000, and at least Min. Lowering it removes none that is in use.
+	// Min and Max bound the number of machines. Max is required: 1 to 100,000, and at least Min. Lowering it removes
+	// none that is in use.
 	Min, Max int
 	// Resources is what a machine offers to pods. While one is Up, what that offers counts instead. Required.
 	Resources scheduler.Resources
@@ -51,20 +53,22 @@ type Group struct {
 	Price float64
 }
 
-// Provider makes machines, such as a cloud's. The server that leads calls it, for up to 16 machines at once. A call must return when its
-// ctx ends, and a panic counts as an error. The next leader repeats a call whose outcome was lost, possibly while that still runs.
+// Provider makes machines, such as a cloud's. The server that leads calls it, for up to 16 machines at once. A call
+// must return when its ctx ends, and a panic counts as an error. The next leader repeats a call whose outcome was lost,
+// possibly while that still runs.
 type Provider interface {
-	// List returns the names of the machines that exist, or an error if it cannot tell of all. It may include those of others, and may
-	// be late with a change by up to Config.Timeout. It has a minute.
+	// List returns the names of the machines that exist, or an error if it cannot tell of all. It may include those of
+	// others, and may be late with a change by up to Config.Timeout. It has a minute.
 	List(ctx context.Context) ([]string, error)
-	// Create makes a machine that opens a node with m's settings. It need not wait for that. If one of that name exists, it does
-	// nothing. After an error the machine is deleted, and its name is not used again.
+	// Create makes a machine that opens a node with m's settings. It need not wait for that. If one of that name
+	// exists, it does nothing. After an error the machine is deleted, and its name is not used again.
 	Create(ctx context.Context, m Machine) error
 	// Delete destroys a machine. One that does not exist is no error. After an error it is called again.
 	Delete(ctx context.Context, name string) error
 }
 
-// Machine is what a [Provider] is to create. All fields but Group are for those of the same names in its cluster.Config.
+// Machine is what a [Provider] is to create. All fields but Group are for those of the same names in its
+// cluster.Config.
 type Machine struct {
 	Name    string   `json:"name"`
 	Group   string   `json:"group"`
@@ -78,7 +82,8 @@ type Machine struct {
 const (
 	// LabelGroup is on the node of each machine, with the name of its group.
 	LabelGroup = "clusterparts.github.io/machine-group"
-	// LabelKeep among an operator's labels of a node, with any value, keeps the addon from draining, deleting and forgetting it.
+	// LabelKeep among an operator's labels of a node, with any value, keeps the addon from draining, deleting and
+	// forgetting it.
 	LabelKeep = "clusterparts.github.io/keep-machine"
 )
 
@@ -135,7 +140,12 @@ func (g Group) validate(errs *validation.FieldErrors, path string) {
 	if !(g.Price >= 0) || math.IsInf(g.Price, 0) {
 		errs.Addf(path+"Price", "is %v; must be positive and finite", g.Price)
 	}
-	errs.AddErrors(path, scheduler.Node{Name: "node", Labels: g.Labels, Allocatable: g.Resources, Taints: g.Taints}.Validate())
+	errs.AddErrors(path, scheduler.Node{
+		Name:        "node",
+		Labels:      g.Labels,
+		Allocatable: g.Resources,
+		Taints:      g.Taints,
+	}.Validate())
 }
 
 func (c *Config) findGroup(name string) (Group, bool) {

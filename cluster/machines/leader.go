@@ -66,20 +66,29 @@ const byNode = "node"
 
 func (a *addon) lead(ctx context.Context, env *workload.Env) (err error) {
 	l := &leader{
-		addon: a, env: env, records: table.New[record](env.Store, recordPrefix), clusterID: a.node.Store.Stats().Cluster,
-		slots: make(chan struct{}, maxCalls), busy: map[string]bool{}, pauses: map[string]pause{},
+		addon:     a,
+		env:       env,
+		records:   table.New[record](env.Store, recordPrefix),
+		clusterID: a.node.Store.Stats().Cluster,
+		slots:     make(chan struct{}, maxCalls),
+		busy:      map[string]bool{},
+		pauses:    map[string]pause{},
 	}
 	l.nodes, err = table.OpenCache(ctx, a.node.Nodes)
 	if err != nil {
 		return err
 	}
 	defer l.nodes.Close()
-	l.claims, err = table.OpenCache(ctx, table.New(env.Store, env.Claims.Prefix(), table.Index[workload.Claim]{Name: byNode, Keys: nodesOfClaim}))
+	l.claims, err = table.OpenCache(ctx,
+		table.New(env.Store, env.Claims.Prefix(), table.Index[workload.Claim]{Name: byNode, Keys: nodesOfClaim}))
 	if err != nil {
 		return err
 	}
 	defer l.claims.Close()
-	volumes := table.New(env.Store, env.PersistentVolumes.Prefix(), table.Index[workload.PersistentVolume]{Name: byNode, Keys: nodesOfVolume})
+	volumes := table.New(env.Store, env.PersistentVolumes.Prefix(), table.Index[workload.PersistentVolume]{
+		Name: byNode,
+		Keys: nodesOfVolume,
+	})
 	l.volumes, err = table.OpenCache(ctx, volumes)
 	if err != nil {
 		return err
@@ -153,7 +162,10 @@ func (l *leader) reconcile(ctx context.Context) (err error) {
 	for group, count := range plan.add {
 		l.log.Info("adding machines", "group", group, "count", count)
 		for range count {
-			m := machine{name: group + "-" + strings.ToLower(rand.Text()[:10]), record: record{Group: group, Phase: requested}}
+			m := machine{
+				name:   group + "-" + strings.ToLower(rand.Text()[:10]),
+				record: record{Group: group, Phase: requested},
+			}
 			if _, err := l.records.Put(ctx, m.name, m.record, l.env.Fenced()); err != nil {
 				return err
 			}
@@ -190,7 +202,8 @@ func (l *leader) observeMachines(ctx context.Context, listed map[string]bool) (a
 			h.missed = 0
 		}
 		histories[m.name], m.missed, m.inPhaseFor = h, h.missed, h.inPhase.observe(true)
-		m.idleFor, m.lostFor = h.idle.observe(m.isIdle(l.IdleBelow)), h.lost.observe(m.node.Status.State == cluster.Lost)
+		m.idleFor, m.lostFor = h.idle.observe(m.isIdle(l.IdleBelow)),
+			h.lost.observe(m.node.Status.State == cluster.Lost)
 	}
 	l.history = histories
 	return all, nil
@@ -198,7 +211,8 @@ func (l *leader) observeMachines(ctx context.Context, listed map[string]bool) (a
 
 func (l *leader) catchUp(ctx context.Context) error {
 	rev := l.env.Store.Revision()
-	return errors.Join(l.nodes.WaitRevision(ctx, rev), l.env.PodCache.WaitRevision(ctx, rev), l.claims.WaitRevision(ctx, rev), l.volumes.WaitRevision(ctx, rev))
+	return errors.Join(l.nodes.WaitRevision(ctx, rev), l.env.PodCache.WaitRevision(ctx, rev),
+		l.claims.WaitRevision(ctx, rev), l.volumes.WaitRevision(ctx, rev))
 }
 
 func (l *leader) observeNode(m *machine) {
@@ -210,7 +224,8 @@ func (l *leader) observeNode(m *machine) {
 			m.pods = append(m.pods, p)
 		}
 	}
-	if id := m.node.Status.Cluster; id != "" && id != l.clusterID { // not back since a restore: it may have data that the backup lacks
+	if id := m.node.Status.Cluster; id != "" && id != l.clusterID {
+		// Not back since a restore: it may have data that the backup lacks.
 		m.hasData = true
 	}
 }
@@ -221,8 +236,13 @@ func (l *leader) applyTransition(ctx context.Context, t transition) error {
 		return err
 	}
 	_, err := l.env.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		if wasLeaving := t.Phase == draining || t.Phase == deleting; t.nodeRevision != 0 && (t.to == draining || wasLeaving && t.to != deleting) {
-			if err := l.node.Nodes.UpdateTx(tx, t.name, func(n *cluster.NodeInfo) error { n.Draining = t.to == draining; return nil }); err != nil {
+		wasLeaving := t.Phase == draining || t.Phase == deleting
+		if t.nodeRevision != 0 && (t.to == draining || wasLeaving && t.to != deleting) {
+			err := l.node.Nodes.UpdateTx(tx, t.name, func(n *cluster.NodeInfo) error {
+				n.Draining = t.to == draining
+				return nil
+			})
+			if err != nil {
 				return err
 			}
 		}
@@ -256,7 +276,8 @@ func (l *leader) updateRecord(ctx context.Context, name string, change func(*rec
 // deleteTokens does not revoke them, which would leave a row for each machine.
 func (l *leader) deleteTokens(ctx context.Context, ids []string) error {
 	for _, id := range ids {
-		if _, err := l.env.Store.Delete(ctx, schema.WorkerTokens+id, l.env.Fenced()); err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+		_, err := l.env.Store.Delete(ctx, schema.WorkerTokens+id, l.env.Fenced())
+		if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 			return err
 		}
 	}

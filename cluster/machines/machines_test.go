@@ -71,7 +71,10 @@ func (o *operator) workers() (names []string) {
 
 // scale asks for pods of which three fit on a machine.
 func (o *operator) scale(replicas int) {
-	o.check(o.node.Sets.Put(o.Context(), "default/web", workload.Set{Replicas: replicas, Pod: workload.Pod{Requests: scheduler.Resources{"cpu": 300}}}))
+	o.check(o.node.Sets.Put(o.Context(), "default/web", workload.Set{
+		Replicas: replicas,
+		Pod:      workload.Pod{Requests: scheduler.Resources{"cpu": 300}},
+	}))
 }
 
 func (o *operator) awaitSize(pods, workers int) {
@@ -107,13 +110,25 @@ func simulate(t *testing.T, test func(*cloud)) {
 	synctest.Test(t, func(t *testing.T) {
 		defer time.Sleep(time.Minute) // the timers of raft and memberlist run out
 		c := &cloud{
-			operator: operator{T: t, poll: time.Second}, network: memnet.New(memnet.Config{}), dir: t.TempDir(),
-			servers: map[string]*cluster.Node{}, made: map[string]time.Time{}, nodes: map[string]*cluster.Node{}, asked: map[string]int{},
+			operator: operator{T: t, poll: time.Second},
+			network:  memnet.New(memnet.Config{}),
+			dir:      t.TempDir(),
+			servers:  map[string]*cluster.Node{},
+			made:     map[string]time.Time{},
+			nodes:    map[string]*cluster.Node{},
+			asked:    map[string]int{},
 		}
 		c.create = c.boot
-		c.addon = machines.Addon(machines.Config{Provider: c, Interval: 2 * time.Second, Timeout: timeout, IdleAfter: idleAfter, Groups: []machines.Group{
-			{Name: "cheap", Max: 5, Resources: oneCore, Labels: clusterparts.Labels{"price": "low"}}, {Name: "dear", Max: 5, Resources: oneCore, Price: 3},
-		}})
+		c.addon = machines.Addon(machines.Config{
+			Provider:  c,
+			Interval:  2 * time.Second,
+			Timeout:   timeout,
+			IdleAfter: idleAfter,
+			Groups: []machines.Group{
+				{Name: "cheap", Max: 5, Resources: oneCore, Labels: clusterparts.Labels{"price": "low"}},
+				{Name: "dear", Max: 5, Resources: oneCore, Price: 3},
+			},
+		})
 		defer c.network.Close()
 		defer func() {
 			for _, n := range c.nodes {
@@ -137,7 +152,9 @@ func simulate(t *testing.T, test func(*cloud)) {
 
 func (c *cloud) open(cfg cluster.Config) (*cluster.Node, error) {
 	host := c.network.Host(cfg.Name)
-	cfg.Dir, cfg.Network, cfg.Listen = filepath.Join(c.dir, cfg.Name), host, netip.AddrPortFrom(host.Addr(), 7000).String()
+	cfg.Dir = filepath.Join(c.dir, cfg.Name)
+	cfg.Network = host
+	cfg.Listen = netip.AddrPortFrom(host.Addr(), 7000).String()
 	cfg.Addons, cfg.Tune = []cluster.Addon{c.addon}, func(p *cluster.Parts) {
 		p.Endpoints, p.Pressure = nil, nil
 		if p.Store != nil {
@@ -149,7 +166,14 @@ func (c *cloud) open(cfg cluster.Config) (*cluster.Node, error) {
 
 func (c *cloud) boot(_ context.Context, m machines.Machine) error {
 	time.Sleep(7 * time.Second)
-	n, err := c.open(cluster.Config{Name: m.Name, Cluster: m.Cluster, Join: m.Join, Token: m.Token, Resources: m.Resources, Run: waitUntilStopped})
+	n, err := c.open(cluster.Config{
+		Name:      m.Name,
+		Cluster:   m.Cluster,
+		Join:      m.Join,
+		Token:     m.Token,
+		Resources: m.Resources,
+		Run:       waitUntilStopped,
+	})
 	if err == nil {
 		c.locked(func() { c.nodes[m.Name], c.made[m.Name] = n, time.Now() })
 	}
@@ -219,7 +243,8 @@ func TestMachinesFollowThePods(t *testing.T) {
 		c.scale(8)
 		c.awaitSize(8, 3)
 		time.Sleep(2 * idleAfter)
-		if row, _ := c.node.Nodes.Get(c.Context(), c.workers()[0]); row.Value.Labels[machines.LabelGroup] != "cheap" || row.Value.Labels["price"] != "low" {
+		row, _ := c.node.Nodes.Get(c.Context(), c.workers()[0])
+		if row.Value.Labels[machines.LabelGroup] != "cheap" || row.Value.Labels["price"] != "low" {
 			c.Errorf("labels %v", row.Value.Labels)
 		}
 		if s := c.servers[c.node.Leader()].Stats().Addons["machines"]; s != (machines.Stats{Joined: 3}) {
@@ -240,7 +265,9 @@ func TestMachinesFollowThePods(t *testing.T) {
 			c.Errorf("calls of Create: %v", c.calls())
 		}
 		credentials, err := c.node.Credentials.List(c.Context())
-		if err != nil || slices.ContainsFunc(credentials, func(cred state.Credential) bool { return cred.Role == cluster.WorkerRole }) {
+		if err != nil || slices.ContainsFunc(credentials, func(cred state.Credential) bool {
+			return cred.Role == cluster.WorkerRole
+		}) {
 			c.Errorf("after the deletion: %+v, %v", credentials, err)
 		}
 		c.await("no record is left", func() bool {
@@ -331,9 +358,17 @@ func TestDataAndOthersNodesStay(t *testing.T) {
 		c.awaitSize(1, 1)
 		own := c.workers()[0]
 		c.check(c.node.Pods.Delete(ctx, "default/db"))
-		token, err := c.node.Credentials.CreateToken(ctx, cluster.TokenOptions{Role: cluster.WorkerRole, Node: &cluster.NodeInfo{Labels: clusterparts.Labels{machines.LabelGroup: "cheap"}}})
+		token, err := c.node.Credentials.CreateToken(ctx, cluster.TokenOptions{
+			Role: cluster.WorkerRole,
+			Node: &cluster.NodeInfo{Labels: clusterparts.Labels{machines.LabelGroup: "cheap"}},
+		})
 		c.check(token, err)
-		c.check(nil, c.boot(ctx, machines.Machine{Name: "cheap-lookalike", Join: []string{c.node.Addr().String()}, Token: token, Resources: oneCore}))
+		c.check(nil, c.boot(ctx, machines.Machine{
+			Name:      "cheap-lookalike",
+			Join:      []string{c.node.Addr().String()},
+			Token:     token,
+			Resources: oneCore,
+		}))
 		expectBoth := func(why string) {
 			time.Sleep(3 * idleAfter)
 			if len(c.workers()) != 2 || len(c.existing()) != 2 {
@@ -345,7 +380,9 @@ func TestDataAndOthersNodesStay(t *testing.T) {
 		c.check(c.node.Claims.Delete(ctx, "default/data"))
 		expectBoth("a volume")
 		c.check(c.node.PersistentVolumes.Delete(ctx, "disk"))
-		c.await("only the other is left", func() bool { return slices.Equal(c.existing(), []string{"cheap-lookalike"}) })
+		c.await("only the other is left", func() bool {
+			return slices.Equal(c.existing(), []string{"cheap-lookalike"})
+		})
 		c.awaitOnlyWorkers()
 	})
 }
@@ -356,7 +393,10 @@ func TestMachineStaysUntilItIsBackFromARestore(t *testing.T) {
 		c.awaitSize(1, 1)
 		name, rows := c.workers()[0], table.New[cluster.NodeInfo](c.node.Store, c.node.Nodes.Prefix())
 		c.powerOff(name)
-		c.check(rows.Update(c.Context(), name, func(i *cluster.NodeInfo) error { i.Status.Cluster = "earlier"; return nil }))
+		c.check(rows.Update(c.Context(), name, func(i *cluster.NodeInfo) error {
+			i.Status.Cluster = "earlier"
+			return nil
+		}))
 		c.scale(0)
 		time.Sleep(2 * timeout)
 		if !slices.Contains(c.existing(), name) {
@@ -378,7 +418,10 @@ func TestWorkerLosesItsTunnelsWithItsKey(t *testing.T) {
 			if key.Role != cluster.WorkerRole || key.Token {
 				continue
 			}
-			c.check(rows.Update(c.Context(), key.Name, func(i *cluster.NodeInfo) error { i.Status.Tunnel, i.Status.VXLAN.Port = "key", 1; return nil }))
+			c.check(rows.Update(c.Context(), key.Name, func(i *cluster.NodeInfo) error {
+				i.Status.Tunnel, i.Status.VXLAN.Port = "key", 1
+				return nil
+			}))
 			if key.Name == names[0] {
 				c.check(c.node.Credentials.Revoke(c.Context(), key.ID))
 			} else {
@@ -386,7 +429,8 @@ func TestWorkerLosesItsTunnelsWithItsKey(t *testing.T) {
 				_ = c.node.Forget(ctx, key.Name) // the lease lasts longer
 				cancel()
 			}
-			if row, err := rows.Get(c.Context(), key.Name); err != nil || row.Value.Status.Tunnel != "" || row.Value.Status.VXLAN.Port != 0 {
+			row, err := rows.Get(c.Context(), key.Name)
+			if err != nil || row.Value.Status.Tunnel != "" || row.Value.Status.VXLAN.Port != 0 {
 				c.Errorf("%+v, %v", row.Value.Status, err)
 			}
 		}

@@ -14,7 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// phase is how far a machine has come. Each is stored before the call that it stands for, so the next leader can repeat that.
+// phase is how far a machine has come. Each is stored before the call that it stands for, so the next leader can repeat
+// that.
 type phase string
 
 const (
@@ -67,7 +68,8 @@ func (m *machine) isGone(timeout time.Duration) bool {
 // isAvailable is false for a node that an operator has set aside.
 func (m *machine) isAvailable() bool {
 	n := &m.node
-	return m.Phase == joined && !m.isKept() && n.Status.State == cluster.Up && !n.Cordoned && !n.Status.Cordoned && !n.IsDraining()
+	return m.Phase == joined && !m.isKept() && n.Status.State == cluster.Up && !n.Cordoned && !n.Status.Cordoned &&
+		!n.IsDraining()
 }
 
 // isIdle is false for a node that an operator has cordoned, and for pods that would lose their work.
@@ -135,14 +137,16 @@ func (p planner) makePlan() (plan, error) {
 		if m.isAvailable() && len(m.pods) == 0 {
 			empty = append(empty, m)
 		}
-		if m.Phase == requested || m.Phase == created { // also one that has just failed, so that its group is paused first
+		if m.Phase == requested || m.Phase == created {
+			// Also one that has just failed, so that its group is paused first.
 			coming = append(coming, m)
 			p.serving[m.Group]++
 		} else if next == joined && m.node.Status.State != cluster.Lost {
 			p.serving[m.Group]++
 		}
 	}
-	// An empty machine counts as still coming: if a taint or a condition keeps a pod off it, the next would be no better.
+	// An empty machine counts as still coming: if a taint or a condition keeps a pod off it, the next would be no
+	// better.
 	err := p.planAdditions(slices.Concat(coming, empty))
 	if err == nil && len(coming)+len(p.add) == 0 { // a gang leaves its first machines empty until the last has come
 		p.planDrains()
@@ -200,14 +204,16 @@ func (p *planner) nextPhase(m *machine) (next phase, why string) {
 	return m.Phase, ""
 }
 
-// isSchedulable also asks the scheduler, which may be behind the rows. Otherwise a machine would for a moment count neither as coming
-// nor as there.
+// isSchedulable also asks the scheduler, which may be behind the rows. Otherwise a machine would for a moment count
+// neither as coming nor as there.
 func (p *planner) isSchedulable(m *machine) bool {
 	if isUp := m.node.Status.State == cluster.Up; !isUp || p.fork == nil {
 		return isUp
 	}
 	n, known := p.fork.Node(m.name)
-	return known && !slices.ContainsFunc(n.Taints, func(t scheduler.Taint) bool { return t.Key == "node.kubernetes.io/not-ready" })
+	return known && !slices.ContainsFunc(n.Taints, func(t scheduler.Taint) bool {
+		return t.Key == "node.kubernetes.io/not-ready"
+	})
 }
 
 // operatorsPart is what a token puts into the row of a machine's node.
@@ -244,9 +250,14 @@ func (p *planner) planAdditions(coming []machine) error {
 		if lacking := g.Min - p.serving[g.Name]; lacking > 0 {
 			p.add[g.Name] = min(lacking, room)
 		}
-		shapes = append(shapes, scheduler.Shape{Node: expected[g.Name].ForScheduler(), Price: cmp.Or(g.Price, 1), Most: room})
+		shapes = append(shapes, scheduler.Shape{
+			Node:  expected[g.Name].ForScheduler(),
+			Price: cmp.Or(g.Price, 1),
+			Most:  room,
+		})
 	}
-	if len(p.add) > 0 || len(shapes) == 0 || p.fork == nil || p.fork.Stats().Pending == 0 { // those for Min may do for the pods too
+	if len(p.add) > 0 || len(shapes) == 0 || p.fork == nil || p.fork.Stats().Pending == 0 {
+		// Those for Min may do for the pods too.
 		return nil
 	}
 	fork := p.fork.Fork() // drains must see the machines as they are

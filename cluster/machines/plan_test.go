@@ -21,12 +21,20 @@ func cpu(millis int64) scheduler.Resources { return scheduler.Resources{"cpu": m
 func newMachine(name string, p phase, state cluster.NodeState, requests ...int64) machine {
 	m := machine{name: name, record: record{Group: "small", Phase: p}}
 	if state != "" {
-		m.node = cluster.NodeInfo{Name: name, Draining: p == draining, Status: cluster.NodeStatus{State: state, Worker: true, RunsPods: true}}
+		m.node = cluster.NodeInfo{
+			Name:     name,
+			Draining: p == draining,
+			Status:   cluster.NodeStatus{State: state, Worker: true, RunsPods: true},
+		}
 		m.node.Status.Resources = cpu(1000)
 	}
 	for i, millis := range requests {
 		m.pods = append(m.pods, &workload.Pod{
-			Namespace: "default", Name: fmt.Sprint(name, i), Requests: cpu(millis), Origin: workload.Origin{Kind: workload.Deployment}, Status: workload.PodStatus{Node: name},
+			Namespace: "default",
+			Name:      fmt.Sprint(name, i),
+			Requests:  cpu(millis),
+			Origin:    workload.Origin{Kind: workload.Deployment},
+			Status:    workload.PodStatus{Node: name},
 		})
 	}
 	return m
@@ -134,9 +142,18 @@ func TestPlan(t *testing.T) {
 }
 
 func TestConfigNamesEachInvalidField(t *testing.T) {
-	cfg := Config{Join: []string{"x"}, Interval: -1, Timeout: 1, IdleAfter: -2, IdleBelow: math.NaN(), Groups: []Group{{Min: -1, Price: -1}}}
+	cfg := Config{
+		Join:      []string{"x"},
+		Interval:  -1,
+		Timeout:   1,
+		IdleAfter: -2,
+		IdleBelow: math.NaN(),
+		Groups:    []Group{{Min: -1, Price: -1}},
+	}
 	_, err := Addon(cfg).Open(&cluster.Node{})
-	for path := range strings.FieldsSeq("Provider Join[0] Interval Timeout IdleAfter IdleBelow [0].Name [0].Min [0].Max [0].Resources [0].Price") {
+	for path := range strings.FieldsSeq(
+		"Provider Join[0] Interval Timeout IdleAfter IdleBelow [0].Name [0].Min [0].Max [0].Resources [0].Price",
+	) {
 		if err == nil || !strings.Contains(err.Error(), path) {
 			t.Errorf("no %s in %v", path, err)
 		}

@@ -19,19 +19,21 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Processes is a [Provider] whose machines are processes of this computer, for development and tests. They outlive the program that has
-// started them, and all servers with the same Dir see the same ones. It needs Linux, macOS or FreeBSD; elsewhere Create returns
-// errors.ErrUnsupported. Its methods are safe for concurrent use, and return joined *clusterparts.FieldErrors for invalid fields and names.
+// Processes is a [Provider] whose machines are processes of this computer, for development and tests. They outlive the
+// program that has started them, and all servers with the same Dir see the same ones. It needs Linux, macOS or FreeBSD;
+// elsewhere Create returns errors.ErrUnsupported. Its methods are safe for concurrent use, and return joined
+// *clusterparts.FieldErrors for invalid fields and names.
 type Processes struct {
 	// Dir gets a directory for each machine: its working directory, with its output in the file "log". Required.
 	Dir string
-	// Command is the program and its arguments. It reads its [Machine] as JSON from standard input, and exists for as long as it keeps
-	// that open. Delete kills its process group, so pods that are processes need cluster.Processes' EndWithNode. Required.
+	// Command is the program and its arguments. It reads its [Machine] as JSON from standard input, and exists for as
+	// long as it keeps that open. Delete kills its process group, so pods that are processes need cluster.Processes'
+	// EndWithNode. Required.
 	Command []string
 }
 
-// machineFile is a process's standard input. It is locked through that descriptor, which tells that the process lives. Its ID alone
-// may have become another's.
+// machineFile is a process's standard input. It is locked through that descriptor, which tells that the process lives.
+// Its ID alone may have become another's.
 const machineFile = "machine.json"
 
 func (p Processes) validate(names ...string) error {
@@ -61,7 +63,8 @@ func (p Processes) List(context.Context) (names []string, err error) {
 		if !e.IsDir() {
 			continue
 		}
-		if runs, err := isLocked(filepath.Join(p.Dir, e.Name(), machineFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		runs, err := isLocked(filepath.Join(p.Dir, e.Name(), machineFile))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, fmt.Errorf("machines: %w", err)
 		} else if runs {
 			names = append(names, e.Name())
@@ -103,7 +106,8 @@ func (p Processes) startProcess(m Machine) error {
 		return err
 	}
 	// The process records its own ID, since this one may die right after the start.
-	cmd := exec.Command("/bin/sh", append([]string{"-c", `echo $$ >pid && exec "$@" >log 2>&1`, "sh", program}, p.Command[1:]...)...)
+	cmd := exec.Command("/bin/sh",
+		append([]string{"-c", `echo $$ >pid && exec "$@" >log 2>&1`, "sh", program}, p.Command[1:]...)...)
 	cmd.Dir, cmd.Stdin = dir, input
 	if err := startWithLock(cmd, input); err != nil {
 		return err

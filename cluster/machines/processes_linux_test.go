@@ -30,7 +30,15 @@ func TestMain(m *testing.M) {
 		log.Fatal(err)
 	}
 	parent := os.Getppid()
-	_, err := openOnLoopback(cluster.Config{Name: own.Name, Dir: "node", Cluster: own.Cluster, Join: own.Join, Token: own.Token, Resources: own.Resources, Run: waitUntilStopped})
+	_, err := openOnLoopback(cluster.Config{
+		Name:      own.Name,
+		Dir:       "node",
+		Cluster:   own.Cluster,
+		Join:      own.Join,
+		Token:     own.Token,
+		Resources: own.Resources,
+		Run:       waitUntilStopped,
+	})
 	for err == nil && os.Getppid() == parent { // it must not outlive a test that is killed
 		time.Sleep(time.Second)
 	}
@@ -55,9 +63,18 @@ func newProcesses(t *testing.T, command ...string) machines.Processes {
 
 func TestProcessesComeDieAndGo(t *testing.T) {
 	provider := newProcesses(t, os.Args[0], workerArgument)
-	n, err := openOnLoopback(cluster.Config{Name: "server", Dir: t.TempDir(), Token: cluster.NewCluster, Addons: []cluster.Addon{machines.Addon(machines.Config{
-		Provider: provider, Groups: []machines.Group{{Name: "local", Max: 2, Resources: oneCore}}, Interval: 50 * time.Millisecond, IdleAfter: time.Second, Timeout: timeout,
-	})}})
+	n, err := openOnLoopback(cluster.Config{
+		Name:  "server",
+		Dir:   t.TempDir(),
+		Token: cluster.NewCluster,
+		Addons: []cluster.Addon{machines.Addon(machines.Config{
+			Provider:  provider,
+			Groups:    []machines.Group{{Name: "local", Max: 2, Resources: oneCore}},
+			Interval:  50 * time.Millisecond,
+			IdleAfter: time.Second,
+			Timeout:   timeout,
+		})},
+	})
 	o := &operator{t, n, 20 * time.Millisecond}
 	o.check(n, err)
 	defer n.Close()
@@ -80,7 +97,8 @@ func TestProcessesComeDieAndGo(t *testing.T) {
 
 func TestProcessesAreIdempotentAndDeleteOnlyMachines(t *testing.T) {
 	o, ctx, p := &operator{T: t}, t.Context(), newProcesses(t, "sleep", "600")
-	o.check(nil, errors.Join(os.Mkdir(filepath.Join(p.Dir, "other"), 0o700), p.Create(ctx, machines.Machine{Name: "a"}), p.Create(ctx, machines.Machine{Name: "a"})))
+	o.check(nil, errors.Join(os.Mkdir(filepath.Join(p.Dir, "other"), 0o700), p.Create(ctx, machines.Machine{Name: "a"}),
+		p.Create(ctx, machines.Machine{Name: "a"})))
 	if names, err := p.List(ctx); err != nil || !slices.Equal(names, []string{"a"}) {
 		t.Errorf("listed %v, %v", names, err)
 	}

@@ -23,15 +23,18 @@ const maxNameBytes = 400
 // explainTime is how long after its deadline a drain may take to learn what it waited for.
 const explainTime = 250 * time.Millisecond
 
-// DialPod connects to a TCP port of the pod with that key, as cluster.Node.DialPod does. It needs the permission to write the pod's row.
-// ctx limits only the dialing; [Client.Close] closes the connection. Errors: those of that method, and of [Client.Logs].
+// DialPod connects to a TCP port of the pod with that key, as cluster.Node.DialPod does. It needs the permission to
+// write the pod's row. ctx limits only the dialing; [Client.Close] closes the connection. Errors: those of that method,
+// and of [Client.Logs].
 func (c *Client) DialPod(ctx context.Context, podKey string, port uint16) (net.Conn, error) {
 	if err := podexec.Validate(podKey, state.ExecOptions{}); err != nil {
 		return nil, err
 	}
 	life, end := c.untilClosed(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, end)
-	conn, err := c.askAboutPod(life, podKey, relay.Dial, func(cluster string) any { return relay.DialQuery{Cluster: cluster, Pod: podKey, Port: port} })
+	conn, err := c.askAboutPod(life, podKey, relay.Dial, func(cluster string) any {
+		return relay.DialQuery{Cluster: cluster, Pod: podKey, Port: port}
+	})
 	if err == nil {
 		err = relay.ReceiveResult(conn)
 	}
@@ -57,27 +60,29 @@ func (c *podConn) Close() error {
 	return c.Conn.Close()
 }
 
-// Usage returns the use of CPU and memory of the pods whose keys begin with prefix, as cluster.Node.Usage does. It needs the permission
-// to read their rows. Errors: raftstore.ErrDenied; raftstore.ErrVersion if the serving node is too old; io.ErrUnexpectedEOF if it is
-// lost; those of connecting.
+// Usage returns the use of CPU and memory of the pods whose keys begin with prefix, as cluster.Node.Usage does. It
+// needs the permission to read their rows. Errors: raftstore.ErrDenied; raftstore.ErrVersion if the serving node is too
+// old; io.ErrUnexpectedEOF if it is lost; those of connecting.
 func (c *Client) Usage(ctx context.Context, prefix string) (all []state.Usage, err error) {
 	err = c.call(ctx, relay.CallQuery{Method: relay.Usage, Name: prefix}, &all)
 	return all, err
 }
 
-// Events returns what cluster.Node.Events does on the node that serves the client. It needs the permission to read all below
-// workload.Prefix. Errors: those of [Client.Usage].
+// Events returns what cluster.Node.Events does on the node that serves the client. It needs the permission to read all
+// below workload.Prefix. Errors: those of [Client.Usage].
 func (c *Client) Events(ctx context.Context) (all []state.Event, err error) {
 	err = c.call(ctx, relay.CallQuery{Method: relay.Events}, &all)
 	return all, err
 }
 
-// WaitRevision waits until the data planes of all nodes have a write, as cluster.Node.WaitRevision does. Errors: those of [Client.Usage].
+// WaitRevision waits until the data planes of all nodes have a write, as cluster.Node.WaitRevision does. Errors: those
+// of [Client.Usage].
 func (c *Client) WaitRevision(ctx context.Context, rev raftstore.Revision) error {
 	return c.call(ctx, relay.CallQuery{Method: relay.WaitRevision, Revision: rev}, nil)
 }
 
-// Cordon keeps new pods off the named node, as cluster.Node.Cordon does. Errors: raftstore.ErrNotFound, and those of the store.
+// Cordon keeps new pods off the named node, as cluster.Node.Cordon does. Errors: raftstore.ErrNotFound, and those of
+// the store.
 func (c *Client) Cordon(ctx context.Context, name string) error {
 	_, err := c.Nodes.Update(ctx, name, func(i *state.NodeInfo) error { i.Cordoned = true; return nil })
 	return err
@@ -85,7 +90,10 @@ func (c *Client) Cordon(ctx context.Context, name string) error {
 
 // Uncordon undoes Cordon and Drain. Errors: those of Cordon.
 func (c *Client) Uncordon(ctx context.Context, name string) error {
-	_, err := c.Nodes.Update(ctx, name, func(i *state.NodeInfo) error { i.Cordoned, i.Draining = false, false; return nil })
+	_, err := c.Nodes.Update(ctx, name, func(i *state.NodeInfo) error {
+		i.Cordoned, i.Draining = false, false
+		return nil
+	})
 	return err
 }
 
@@ -98,14 +106,15 @@ func (c *Client) Drain(ctx context.Context, name string) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), explainTime)
 	defer cancel()
-	if row, _ := c.Nodes.Get(ctx, name); row.Value.Status.Message != "" { // the error does without it if it cannot be read
+	if row, _ := c.Nodes.Get(ctx, name); row.Value.Status.Message != "" {
+		// The error does without it if it cannot be read.
 		err = fmt.Errorf("%w; %s", err, row.Value.Status.Message)
 	}
 	return err
 }
 
-// Forget removes a node that is gone for good, as cluster.Node.Forget does. It needs the permission to write every key. Errors: those
-// of that method, and of [Client.Usage].
+// Forget removes a node that is gone for good, as cluster.Node.Forget does. It needs the permission to write every key.
+// Errors: those of that method, and of [Client.Usage].
 func (c *Client) Forget(ctx context.Context, name string) error {
 	return c.call(ctx, relay.CallQuery{Method: relay.Forget, Name: name}, nil)
 }
@@ -113,12 +122,17 @@ func (c *Client) Forget(ctx context.Context, name string) error {
 // call has the client's server call one of its own methods. result may be nil.
 func (c *Client) call(ctx context.Context, q relay.CallQuery, result any) error {
 	if len(q.Name) > maxNameBytes {
-		return &clusterparts.FieldError{Object: "remote.Client", Path: q.Method, Reason: fmt.Sprintf("takes a name of at most %d bytes", maxNameBytes)}
+		return &clusterparts.FieldError{
+			Object: "remote.Client",
+			Path:   q.Method,
+			Reason: fmt.Sprintf("takes a name of at most %d bytes", maxNameBytes),
+		}
 	}
 	ctx, cancel := c.untilClosed(ctx)
 	defer cancel()
 	awaitServer := func() error { // any answer will do
-		if _, err := c.Store.Get(ctx, c.Nodes.Prefix()); !errors.Is(err, raftstore.ErrNotFound) && !errors.Is(err, raftstore.ErrDenied) {
+		_, err := c.Store.Get(ctx, c.Nodes.Prefix())
+		if !errors.Is(err, raftstore.ErrNotFound) && !errors.Is(err, raftstore.ErrDenied) {
 			return err
 		}
 		return nil

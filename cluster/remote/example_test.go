@@ -21,7 +21,10 @@ func ExampleClient_Logs() {
 		log.Fatal(err)
 	}
 	defer c.Close()
-	if _, err := c.Pods.Put(ctx, "default/build", workload.Pod{Command: []string{"make"}, Restart: workload.Never}); err != nil {
+	if _, err := c.Pods.Put(ctx, "default/build", workload.Pod{
+		Command: []string{"make"},
+		Restart: workload.Never,
+	}); err != nil {
 		log.Fatal(err)
 	}
 	for err = state.ErrPodMoved; errors.Is(err, state.ErrPodMoved); {

@@ -1,14 +1,14 @@
-// Package remote uses a cluster from a program that is not one of its nodes. A [Client] has a node's tables, with their checks, Wait
-// and Apply; the logs and the usage of pods, Exec and DialPod; and what an operator does to nodes. It can write Secrets, and cannot read
-// them. It needs no setup on the nodes, and does not link package cluster.
+// Package remote uses a cluster from a program that is not one of its nodes. A [Client] has a node's tables, with their
+// checks, Wait and Apply; the logs and the usage of pods, Exec and DialPod; and what an operator does to nodes. It can
+// write Secrets, and cannot read them. It needs no setup on the nodes, and does not link package cluster.
 //
 //	c, err := remote.OpenWithToken(ctx, client.Config{Servers: []string{"10.0.0.1:7000"}}, token)
 //	defer c.Close()
 //	_, err = c.Sets.Put(ctx, "default/build", job)
 //	log, err := c.Logs(ctx, podKey, state.LogOptions{Follow: true})
 //
-// Everything goes through the node that serves the store's client, with that client's TLS and under the nodes' raftstore.Permissions.
-// So the program needs a way to one node only. Package [client] says how it chooses that node.
+// Everything goes through the node that serves the store's client, with that client's TLS and under the nodes'
+// raftstore.Permissions. So the program needs a way to one node only. Package [client] says how it chooses that node.
 package remote
 
 import (
@@ -48,12 +48,12 @@ type Client struct {
 // Open returns at once, and connects in the background; calls wait for that. Its errors are those of [client.Open].
 func Open(cfg client.Config) (*Client, error) { return open(withDefaults(cfg), nil) }
 
-// OpenWithToken is Open for a cluster with an authority of its own. The token has the role state.ClientRole, and takes the place of
-// cfg.TLS. It waits until a server has accepted the token; ctx limits only that wait. When the token expires or is revoked the client
-// loses its connections, and its calls wait and then fail with that reason.
+// OpenWithToken is Open for a cluster with an authority of its own. The token has the role state.ClientRole, and takes
+// the place of cfg.TLS. It waits until a server has accepted the token; ctx limits only that wait. When the token
+// expires or is revoked the client loses its connections, and its calls wait and then fail with that reason.
 //
-// Errors: those of Open; a *clusterparts.FieldError for the token; state.ErrTokenExpired, ErrRevoked, ErrUnknownCredential and
-// ErrOtherCluster; ctx's, with why each server has failed.
+// Errors: those of Open; a *clusterparts.FieldError for the token; state.ErrTokenExpired, ErrRevoked,
+// ErrUnknownCredential and ErrOtherCluster; ctx's, with why each server has failed.
 func OpenWithToken(ctx context.Context, cfg client.Config, token string) (*Client, error) {
 	cfg = withDefaults(cfg)
 	errs := validation.FieldErrors{Object: "remote.OpenWithToken"}
@@ -101,7 +101,13 @@ func open(cfg client.Config, certificate *credentials.Client) (*Client, error) {
 		cancel()
 		return nil, err
 	}
-	return &Client{Tables: state.NewTables(state.Config{Store: store, Logger: cfg.Logger}), Store: store, cfg: cfg, ctx: ctx, cancel: cancel}, nil
+	return &Client{
+		Tables: state.NewTables(state.Config{Store: store, Logger: cfg.Logger}),
+		Store:  store,
+		cfg:    cfg,
+		ctx:    ctx,
+		cancel: cancel,
+	}, nil
 }
 
 // Close ends all calls and logs with clusterparts.ErrClosed. The error is always nil.
@@ -110,23 +116,37 @@ func (c *Client) Close() error {
 	return c.Store.Close()
 }
 
-// Logs reads the log of the pod with that key, as cluster.Node.Logs does. It needs the permission to read the pod's row.
+// Logs reads the log of the pod with that key, as cluster.Node.Logs does. It needs the permission to read the pod's
+// row.
 //
-// The reader returns io.EOF only after the last byte, and with Follow state.ErrPodMoved in its place if the pod goes on elsewhere. Its
-// error matches io.ErrUnexpectedEOF if the stream breaks, as when the node that serves it is lost or silent for 10 s; another call
-// then goes through another node. The end of ctx ends the stream too, with ctx's cause. Close the reader; that may be done during a Read.
+// The reader returns io.EOF only after the last byte, and with Follow state.ErrPodMoved in its place if the pod goes on
+// elsewhere. Its error matches io.ErrUnexpectedEOF if the stream breaks, as when the node that serves it is lost or
+// silent for 10 s; another call then goes through another node. The end of ctx ends the stream too, with ctx's cause.
+// Close the reader; that may be done during a Read.
 //
-// Errors: *clusterparts.FieldError for an invalid key or Tail; raftstore.ErrNotFound if there is no such pod; raftstore.ErrDenied;
-// raftstore.ErrVersion if the serving node is too old; those of the store, and of connecting. A node with cluster.Parts.OwnStore
-// serves no logs to clients.
+// Errors: *clusterparts.FieldError for an invalid key or Tail; raftstore.ErrNotFound if there is no such pod;
+// raftstore.ErrDenied; raftstore.ErrVersion if the serving node is too old; those of the store, and of connecting. A
+// node with cluster.Parts.OwnStore serves no logs to clients.
 func (c *Client) Logs(ctx context.Context, podKey string, opts state.LogOptions) (io.ReadCloser, error) {
-	if err := (podlog.Query{Pod: podKey, Tail: opts.Tail, Follow: opts.Follow, Container: opts.Container, Previous: opts.Previous}).Validate(); err != nil {
+	if err := (podlog.Query{
+		Pod:       podKey,
+		Tail:      opts.Tail,
+		Follow:    opts.Follow,
+		Container: opts.Container,
+		Previous:  opts.Previous,
+	}).Validate(); err != nil {
 		return nil, err
 	}
 	ctx, release := c.untilClosed(ctx)
 	conn, err := c.askAboutPod(ctx, podKey, relay.Logs, func(cluster string) any {
 		return relay.LogQuery{
-			Cluster: cluster, Pod: podKey, Tail: opts.Tail, Follow: opts.Follow, Container: opts.Container, Previous: opts.Previous, Timestamps: opts.Timestamps,
+			Cluster:    cluster,
+			Pod:        podKey,
+			Tail:       opts.Tail,
+			Follow:     opts.Follow,
+			Container:  opts.Container,
+			Previous:   opts.Previous,
+			Timestamps: opts.Timestamps,
 		}
 	})
 	if err != nil {
@@ -137,15 +157,17 @@ func (c *Client) Logs(ctx context.Context, podKey string, opts state.LogOptions)
 	return relay.Receive(ctx, conn, release)
 }
 
-// Exec runs a command in the pod with that key, or attaches to it, as cluster.Node.Exec does. It needs the permission to write the
-// pod's row. Errors: those of that method, and of [Client.Logs].
+// Exec runs a command in the pod with that key, or attaches to it, as cluster.Node.Exec does. It needs the permission
+// to write the pod's row. Errors: those of that method, and of [Client.Logs].
 func (c *Client) Exec(ctx context.Context, podKey string, opts state.ExecOptions) error {
 	if err := podexec.Validate(podKey, opts); err != nil {
 		return err
 	}
 	ctx, release := c.untilClosed(ctx)
 	defer release()
-	conn, err := c.askAboutPod(ctx, podKey, podexec.Request, func(cluster string) any { return podexec.Target{Cluster: cluster, Pod: podKey} })
+	conn, err := c.askAboutPod(ctx, podKey, podexec.Request, func(cluster string) any {
+		return podexec.Target{Cluster: cluster, Pod: podKey}
+	})
 	if err != nil {
 		return fmt.Errorf("remote: asking to run a command in %s: %w", podKey, cmp.Or(context.Cause(ctx), err))
 	}
@@ -153,13 +175,17 @@ func (c *Client) Exec(ctx context.Context, podKey string, opts state.ExecOptions
 }
 
 // askAboutPod is ask for a pod that must exist.
-func (c *Client) askAboutPod(ctx context.Context, podKey, request string, args func(cluster string) any) (*peer.Conn, error) {
+func (c *Client) askAboutPod(
+	ctx context.Context, podKey, request string, args func(cluster string) any,
+) (*peer.Conn, error) {
 	return c.ask(ctx, func() error { _, err := c.Store.Get(ctx, c.Pods.Prefix()+podKey); return err }, request, args)
 }
 
-// ask sends a request to the client's server, for which awaitServer waits. It tries for as long as the client may need to leave one
-// that is lost.
-func (c *Client) ask(ctx context.Context, awaitServer func() error, request string, args func(cluster string) any) (*peer.Conn, error) {
+// ask sends a request to the client's server, for which awaitServer waits. It tries for as long as the client may need
+// to leave one that is lost.
+func (c *Client) ask(
+	ctx context.Context, awaitServer func() error, request string, args func(cluster string) any,
+) (*peer.Conn, error) {
 	for began := time.Now(); ; {
 		if err := awaitServer(); err != nil {
 			return nil, err

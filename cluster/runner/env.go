@@ -12,7 +12,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// maxExpandedBytes is what Linux allows an argument or a variable. Values that refer to each other can grow exponentially.
+// maxExpandedBytes is what Linux allows an argument or a variable. Values that refer to each other can grow
+// exponentially.
 const maxExpandedBytes = 128 << 10
 
 // Environment has the variables of a container. Get one from [Running.Environ]. It is safe for concurrent use.
@@ -22,8 +23,8 @@ type Environment struct {
 	private []string          // the names whose values the pod has given
 }
 
-// PodVariables returns a new map with the variables that tell a process where it is: POD_NAME, POD_NAMESPACE, NODE_NAME, POD_IP, POD_IPS,
-// PORT and PORT_<NAME>, VOLUME_<NAME>. process.Runner describes them.
+// PodVariables returns a new map with the variables that tell a process where it is: POD_NAME, POD_NAMESPACE,
+// NODE_NAME, POD_IP, POD_IPS, PORT and PORT_<NAME>, VOLUME_<NAME>. process.Runner describes them.
 func (r Running) PodVariables() map[string]string {
 	env := map[string]string{"POD_NAME": r.Name, "POD_NAMESPACE": r.Namespace, "NODE_NAME": r.Status.Node}
 	var addrs []string
@@ -62,10 +63,11 @@ func variableName(prefix, name string) string {
 
 // Environ returns the variables of the main container: those of base, such as an image's, then Sourced, then Env.
 //
-// As in Kubernetes, $(NAME) in the values of Env stands for a variable, $$ stands for $, and an unknown name stays as it is. Env has no
-// order, so its values may refer to each other in any order, but not in a circle; in its own value, a name stands for what it would be
-// without that entry. $(POD_NAME), $(POD_NAMESPACE), $(NODE_NAME) and $(POD_IP) are known even if base lacks them, and with "=" before
-// the name they keep their meaning where the pod replaces these variables.
+// As in Kubernetes, $(NAME) in the values of Env stands for a variable, $$ stands for $, and an unknown name stays as
+// it is. Env has no order, so its values may refer to each other in any order, but not in a circle; in its own value, a
+// name stands for what it would be without that entry. $(POD_NAME), $(POD_NAMESPACE), $(NODE_NAME) and $(POD_IP) are
+// known even if base lacks them, and with "=" before the name they keep their meaning where the pod replaces these
+// variables.
 //
 // The error is a *clusterparts.FieldError for a value that grows beyond 128 KiB.
 func (r Running) Environ(base map[string]string) (Environment, error) {
@@ -81,7 +83,11 @@ func (r Running) Environ(base map[string]string) (Environment, error) {
 	maps.Copy(env.values, r.Sourced)
 	env.private = slices.AppendSeq(slices.Collect(maps.Keys(r.Sourced)), maps.Keys(r.Env))
 	if name := env.addExpanded(r.Env); name != "" {
-		return Environment{}, &clusterparts.FieldError{Object: "Pod " + r.Key(), Path: "env[" + name + "]", Reason: "expands to more than 128 KiB"}
+		return Environment{}, &clusterparts.FieldError{
+			Object: "Pod " + r.Key(),
+			Path:   "env[" + name + "]",
+			Reason: "expands to more than 128 KiB",
+		}
 	}
 	return env, nil
 }
@@ -95,7 +101,8 @@ func (env Environment) Lookup(name string) (value string, known bool) {
 	return value, known
 }
 
-// addExpanded adds values that may refer to variables and to each other. It returns the name of one that grows too long, if any.
+// addExpanded adds values that may refer to variables and to each other. It returns the name of one that grows too
+// long, if any.
 func (env Environment) addExpanded(values map[string]string) (tooLong string) {
 	begun := map[string]bool{}
 	var resolve func(name string) (string, bool)
@@ -136,12 +143,14 @@ func (env Environment) Entries() (entries []string) {
 	return entries
 }
 
-// Hide puts $(NAME) for each value that the pod has given to a variable, and for those of the named variables. Use it on a text that
-// goes into an error, since a pod's status is shown to more people than its variables are. Values of less than four bytes stay: they
-// would match anywhere, and are no secrets.
+// Hide puts $(NAME) for each value that the pod has given to a variable, and for those of the named variables. Use it
+// on a text that goes into an error, since a pod's status is shown to more people than its variables are. Values of
+// less than four bytes stay: they would match anywhere, and are no secrets.
 func (env Environment) Hide(text string, also ...string) string {
 	names := slices.Concat(env.private, also)
-	slices.SortFunc(names, func(a, b string) int { return cmp.Or(len(env.values[b])-len(env.values[a]), strings.Compare(a, b)) })
+	slices.SortFunc(names, func(a, b string) int {
+		return cmp.Or(len(env.values[b])-len(env.values[a]), strings.Compare(a, b))
+	})
 	var pairs []string
 	for _, name := range names {
 		if value := strings.TrimSpace(env.values[name]); len(value) >= 4 {

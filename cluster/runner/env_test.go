@@ -10,8 +10,10 @@ import (
 func TestExpandReferences(t *testing.T) {
 	env := Environment{values: map[string]string{"A": "a", "REF": "$(A)", "EMPTY": ""}}
 	for text, want := range map[string]string{
-		"$(A)-$(A)": "a-a", "$(EMPTY)x": "x", "$(B)": "$(B)", "$(REF)": "$(A)", "$$(A)": "$(A)", "$$$(A)": "$a", "$$$$": "$$", "$$x": "$x",
-		"$": "$", "a$": "a$", "$A": "$A", "${A}": "${A}", "$(A": "$(A", "$(A$$": "$(A$", "$()": "$()", "$(B$(A))": "$(B$(A))", "$(A))": "a)",
+		"$(A)-$(A)": "a-a", "$(EMPTY)x": "x", "$(B)": "$(B)", "$(REF)": "$(A)", "$$(A)": "$(A)", "$$$(A)": "$a",
+		"$$$$": "$$", "$$x": "$x",
+		"$": "$", "a$": "a$", "$A": "$A", "${A}": "${A}", "$(A": "$(A", "$(A$$": "$(A$", "$()": "$()",
+		"$(B$(A))": "$(B$(A))", "$(A))": "a)",
 	} {
 		if got, err := env.Expand([]string{text}); err != nil || got[0] != want {
 			t.Errorf("%q expands to %q, %v; want %q", text, got, err, want)
@@ -21,8 +23,16 @@ func TestExpandReferences(t *testing.T) {
 
 func TestEnvValuesReferToEachOther(t *testing.T) {
 	env := Environment{values: map[string]string{"OLD": "old"}}
-	env.addExpanded(map[string]string{"A": "$(B)a", "B": "$(OLD)b", "OLD": "$(OLD)!", "SELF": "$(SELF)", "X": "$(Y)", "Y": "$(X)"})
-	if want := (map[string]string{"A": "old!ba", "B": "old!b", "OLD": "old!", "SELF": "$(SELF)", "X": "$(X)", "Y": "$(X)"}); !maps.Equal(env.values, want) {
+	env.addExpanded(map[string]string{
+		"A":    "$(B)a",
+		"B":    "$(OLD)b",
+		"OLD":  "$(OLD)!",
+		"SELF": "$(SELF)",
+		"X":    "$(Y)",
+		"Y":    "$(X)",
+	})
+	want := (map[string]string{"A": "old!ba", "B": "old!b", "OLD": "old!", "SELF": "$(SELF)", "X": "$(X)", "Y": "$(X)"})
+	if !maps.Equal(env.values, want) {
 		t.Errorf("%q, want %q", env.values, want)
 	}
 	doubling := map[string]string{"V0": "x"}

@@ -13,8 +13,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// ProbeTCP is a cluster.Config.Probe: each TCP port of the pod's main container accepts a connection, or was opened with [Running.Listen]. A pod without
-// such ports passes.
+// ProbeTCP is a cluster.Config.Probe: each TCP port of the pod's main container accepts a connection, or was opened
+// with [Running.Listen]. A pod without such ports passes.
 func ProbeTCP(ctx context.Context, r Running) error {
 	for i, port := range r.Ports {
 		if !r.isProbed(port) {
@@ -39,7 +39,8 @@ func ProbeAnyTCP(ctx context.Context, r Running) (first error) {
 			return nil
 		case first != nil:
 		case r.addrOfPort(i).Port() != port.Port:
-			first = fmt.Errorf("%w; in the mode SharedAddress it must listen on $PORT, and a fixed port such as %d needs the mode Namespaces", err, port.Port)
+			first = fmt.Errorf("%w; in the mode SharedAddress it must listen on $PORT, and a fixed port such as %d needs the mode Namespaces",
+				err, port.Port)
 		default:
 			first = fmt.Errorf("%w; if it uses none of its ports, remove them or give it a readiness probe", err)
 		}
@@ -50,11 +51,12 @@ func ProbeAnyTCP(ctx context.Context, r Running) (first error) {
 // isProbed reports whether a port is a TCP port of the main container.
 func (r *Running) isProbed(port clusterparts.PodPort) bool {
 	has := func(c workload.Container) bool { return slices.Contains(c.Ports, port.Port) }
-	return cmp.Or(port.Protocol, clusterparts.TCP) == clusterparts.TCP && !slices.ContainsFunc(r.Containers, has) && !slices.ContainsFunc(r.Init, has)
+	return cmp.Or(port.Protocol, clusterparts.TCP) == clusterparts.TCP && !slices.ContainsFunc(r.Containers, has) &&
+		!slices.ContainsFunc(r.Init, has)
 }
 
-// ProbeHTTP returns a cluster.Config.Probe: a GET of path on the pod's first TCP port has a status from 200 to 399, after
-// any redirects on the same host. A pod without such a port passes.
+// ProbeHTTP returns a cluster.Config.Probe: a GET of path on the pod's first TCP port has a status from 200 to 399,
+// after any redirects on the same host. A pod without such a port passes.
 func ProbeHTTP(path string) func(context.Context, Running) error {
 	return func(ctx context.Context, r Running) error {
 		if !r.Addr("").IsValid() {
@@ -64,8 +66,8 @@ func ProbeHTTP(path string) func(context.Context, Running) error {
 	}
 }
 
-// Check makes the TCP, gRPC or HTTP check of a probe once, as the node does. Only ctx limits its time. It returns nil if the pod passes,
-// and a *clusterparts.FieldError for a probe that has neither check.
+// Check makes the TCP, gRPC or HTTP check of a probe once, as the node does. Only ctx limits its time. It returns nil
+// if the pod passes, and a *clusterparts.FieldError for a probe that has neither check.
 func (r Running) Check(ctx context.Context, p workload.Probe) error {
 	switch {
 	case p.TCP && p.GRPC != nil:

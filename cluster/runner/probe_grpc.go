@@ -60,7 +60,8 @@ func encodeHealthCheck(authority, service string) []byte {
 		headers = append(append(headers, 0, byte(len(field[0]))), field[0]...)
 		headers = append(append(headers, byte(len(field[1]))), field[1]...)
 	}
-	request := append(binary.AppendUvarint([]byte{0x0a}, uint64(len(service))), service...) // field 1 of HealthCheckRequest
+	// field 1 of HealthCheckRequest.
+	request := append(binary.AppendUvarint([]byte{0x0a}, uint64(len(service))), service...)
 	message := append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(request))), request...)
 	out := appendFrame([]byte(http2Preface), frameSettings, 0, 0, nil)
 	return appendFrame(appendFrame(out, frameHeaders, flagEndHeaders, 1, headers), frameData, flagEndStream, 1, message)

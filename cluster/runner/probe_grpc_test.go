@@ -20,7 +20,8 @@ func TestGRPCProbe(t *testing.T) {
 				return
 			}
 			_, _ = io.WriteString(w, map[string]string{
-				"\x00\x00\x00\x00\x02\x0a\x00": grpcServing, "\x00\x00\x00\x00\x06\x0a\x04down": "\x00\x00\x00\x00\x02\x08\x02",
+				"\x00\x00\x00\x00\x02\x0a\x00":     grpcServing,
+				"\x00\x00\x00\x00\x06\x0a\x04down": "\x00\x00\x00\x00\x02\x08\x02",
 			}[string(request)])
 			w.Header().Set(http.TrailerPrefix+"Grpc-Status", "0")
 		}))
@@ -37,7 +38,9 @@ func TestGRPCProbe(t *testing.T) {
 		t.Error(err)
 	}
 	for want, err := range map[string]error{
-		"is not serving": check(true, "down"), "no health check": check(true, "unknown"), "gRPC health check": check(false, ""),
+		"is not serving":    check(true, "down"),
+		"no health check":   check(true, "unknown"),
+		"gRPC health check": check(false, ""),
 	} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)

@@ -85,19 +85,23 @@ func findRedirect(from *url.URL, response *http.Response) (*url.URL, netip.AddrP
 	return to, addr
 }
 
-// sendProbeRequest returns the final response to a GET without its body, and closes conn. An http.Transport would do the same, but
-// add half a megabyte to each program, for pools and HTTP/2; Request.Write adds the tables of international names.
+// sendProbeRequest returns the final response to a GET without its body, and closes conn. An http.Transport would do
+// the same, but add half a megabyte to each program, for pools and HTTP/2; Request.Write adds the tables of
+// international names.
 func sendProbeRequest(ctx context.Context, conn net.Conn, target *url.URL, header http.Header) (*http.Response, error) {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	stream := conn
 	if target.Scheme == "https" {
-		stream = tls.Client(conn, &tls.Config{InsecureSkipVerify: true}) // as in Kubernetes: pods have no certificates for their addresses
+		// As in Kubernetes: pods have no certificates for their addresses.
+		stream = tls.Client(conn, &tls.Config{InsecureSkipVerify: true})
 		defer stream.Close()
 	}
 	out := bufio.NewWriter(stream)
-	fmt.Fprintf(out, "GET %s HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n", target.RequestURI(), cmp.Or(header.Get("Host"), target.Host))
-	_ = header.WriteSubset(out, map[string]bool{"Host": true, "Content-Length": true, "Transfer-Encoding": true}) // Flush has the error
+	fmt.Fprintf(out, "GET %s HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n",
+		target.RequestURI(), cmp.Or(header.Get("Host"), target.Host))
+	// Flush has the error.
+	_ = header.WriteSubset(out, map[string]bool{"Host": true, "Content-Length": true, "Transfer-Encoding": true})
 	fmt.Fprint(out, "\r\n")
 	if err := out.Flush(); err != nil {
 		return nil, err

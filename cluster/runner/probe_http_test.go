@@ -42,13 +42,15 @@ func TestProbeResponses(t *testing.T) {
 				var wg sync.WaitGroup
 				defer wg.Wait()
 				wg.Go(func() {
-					if r, err := http.ReadRequest(bufio.NewReader(server)); err != nil || !r.Close || r.URL.Path != "/ready" {
+					r, err := http.ReadRequest(bufio.NewReader(server))
+					if err != nil || !r.Close || r.URL.Path != "/ready" {
 						t.Errorf("the request: %+v, %v", r, err)
 					}
 					_, _ = io.WriteString(server, tc.reply) // the probe need not read all
 				})
 				began, status := time.Now(), 0
-				response, err := sendProbeRequest(ctx, client, &url.URL{Host: "pod", Path: "/ready"}, nil) //nolint:bodyclose // it closes the connection
+				response, err := sendProbeRequest(ctx, client, &url.URL{Host: "pod", Path: "/ready"},
+					nil) //nolint:bodyclose // it closes the connection
 				if err == nil {
 					status = response.StatusCode
 				}
@@ -67,7 +69,8 @@ func TestProbeOverTLS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	response, err := sendProbeRequest(t.Context(), conn, &url.URL{Scheme: "https", Host: "pod"}, nil) //nolint:bodyclose // it closes the connection
+	response, err := sendProbeRequest(t.Context(), conn, &url.URL{Scheme: "https", Host: "pod"},
+		nil) //nolint:bodyclose // it closes the connection
 	if err != nil || response.StatusCode != http.StatusNotFound {
 		t.Errorf("got %+v, %v; want 404", response, err)
 	}
@@ -75,7 +78,12 @@ func TestProbeOverTLS(t *testing.T) {
 
 func TestProbeHeaders(t *testing.T) {
 	for header, want := range map[[2]string]bool{
-		{"X-A_b", "a\tb ü"}: true, {"A", ""}: true, {"", "b"}: false, {"A b", "c"}: false, {"A:", "b"}: false, {"A", "b\r\nC: d"}: false,
+		{"X-A_b", "a\tb ü"}: true,
+		{"A", ""}:           true,
+		{"", "b"}:           false,
+		{"A b", "c"}:        false,
+		{"A:", "b"}:         false,
+		{"A", "b\r\nC: d"}:  false,
 	} {
 		if got := isValidHeader(header[0], header[1]); got != want {
 			t.Errorf("%q is valid: %v, want %v", header, got, want)
@@ -90,7 +98,11 @@ func TestProbeFollowsRedirectsOnThePod(t *testing.T) {
 	other := httptest.NewServer(http.NotFoundHandler())
 	defer other.Close()
 	for from, to := range map[string]string{
-		"/good": "ok", "/bad": "/missing", "/absolute": server.URL + "/missing", "/circle": "/circle", "/away": other.URL,
+		"/good":     "ok",
+		"/bad":      "/missing",
+		"/absolute": server.URL + "/missing",
+		"/circle":   "/circle",
+		"/away":     other.URL,
 	} {
 		mux.Handle(from, http.RedirectHandler(to, http.StatusFound))
 	}
@@ -102,10 +114,19 @@ func TestProbeFollowsRedirectsOnThePod(t *testing.T) {
 	addr := netip.MustParseAddrPort(server.Listener.Addr().String())
 	r := Running{Pod: workload.Pod{Status: workload.PodStatus{Addrs: []netip.Addr{addr.Addr()}}}}
 	for path, want := range map[string]string{
-		"/good": "", "/away": "", "/bad": "GET /missing: 404", "/absolute": "GET /missing: 404", "/circle": "after 10 redirects",
+		"/good":     "",
+		"/away":     "",
+		"/bad":      "GET /missing: 404",
+		"/absolute": "GET /missing: 404",
+		"/circle":   "after 10 redirects",
 	} {
-		probe := workload.Probe{HTTP: path, Port: strconv.Itoa(int(addr.Port())), Headers: map[string]string{"host": "web.example", "X-Key": "k"}}
-		if err := r.Check(t.Context(), probe); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		probe := workload.Probe{
+			HTTP:    path,
+			Port:    strconv.Itoa(int(addr.Port())),
+			Headers: map[string]string{"host": "web.example", "X-Key": "k"},
+		}
+		err := r.Check(t.Context(), probe)
+		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", path, err, want)
 		}
 	}

@@ -19,46 +19,49 @@ import (
 )
 
 var (
-	// ErrNodeClosed is the cause of a Run's context when only the node process ends. A pod that can live without it may run on.
-	// It is never the cause for a pod with AtMostOne.
+	// ErrNodeClosed is the cause of a Run's context when only the node process ends. A pod that can live without it may
+	// run on. It is never the cause for a pod with AtMostOne.
 	ErrNodeClosed = errors.New("cluster: the node's program ends")
 	// ErrDetached is what Run returns after ErrNodeClosed to say that the pod runs on.
 	ErrDetached = errors.New("cluster: the pod runs on without the node's program")
 )
 
-// Running is one run of a pod on this node, as a runner, a probe and a [Step] get it. When Run is called, the pod has its addresses,
-// and all nodes know what it may do.
+// Running is one run of a pod on this node, as a runner, a probe and a [Step] get it. When Run is called, the pod has
+// its addresses, and all nodes know what it may do.
 //
-// Run's context ends when the pod is to stop. By then no node sends new connections to it, unless it has failed a probe or the
-// node is closed or cut off. The pod should finish its work and stop; once Kill is closed it must stop at once.
+// Run's context ends when the pod is to stop. By then no node sends new connections to it, unless it has failed a probe
+// or the node is closed or cut off. The pod should finish its work and stop; once Kill is closed it must stop at once.
 type Running struct {
 	// Pod is the row as it was when the run began. Do not modify what it points to.
 	workload.Pod
-	// Resumed means that the pod may be running already, because the node process was restarted under it: attach to it if so, and
-	// start it otherwise. If the pod was deleted or moved meanwhile, or has AtMostOne and the node has no lease yet, the context has
-	// ended already: stop it, and start nothing. A pod with AtMostOne gets that call only if the node process died during its run.
+	// Resumed means that the pod may be running already, because the node process was restarted under it: attach to it
+	// if so, and start it otherwise. If the pod was deleted or moved meanwhile, or has AtMostOne and the node has no
+	// lease yet, the context has ended already: stop it, and start nothing. A pod with AtMostOne gets that call only if
+	// the node process died during its run.
 	Resumed bool
-	// Kill is closed when the grace period is over, when the node is closed, and when a pod with AtMostOne may be replaced any
-	// moment: a quarter of Failover later it can run elsewhere. A Run that detaches ignores it.
+	// Kill is closed when the grace period is over, when the node is closed, and when a pod with AtMostOne may be
+	// replaced any moment: a quarter of Failover later it can run elsewhere. A Run that detaches ignores it.
 	Kill <-chan struct{}
 
-	// KV is the cluster's store, as cluster.Node.KV. Write with raftstore.If(r.Fence): that fails once this copy of the pod has been
-	// replaced, even if it has not noticed. LocalKV reads what the node holds itself, and Store is its replica, which a worker lacks.
+	// KV is the cluster's store, as cluster.Node.KV. Write with raftstore.If(r.Fence): that fails once this copy of the
+	// pod has been replaced, even if it has not noticed. LocalKV reads what the node holds itself, and Store is its
+	// replica, which a worker lacks.
 	KV, LocalKV table.Store
 	Store       *raftstore.Store
 	Fence       raftstore.Cond
 
 	// Dir is a directory for the pod. It stays across restarts, and is removed when the pod leaves the node.
 	Dir string
-	// StateDir is for what the runner keeps about the pod, such as the id that finds it again. It lives as long as Dir, which is in
-	// it. Names that begin with "pod.", "log" or "work" are the node's. Under [RunContainers] each container has its own.
+	// StateDir is for what the runner keeps about the pod, such as the id that finds it again. It lives as long as Dir,
+	// which is in it. Names that begin with "pod.", "log" or "work" are the node's. Under [RunContainers] each
+	// container has its own.
 	StateDir string
 	// PodStateDir is the StateDir of the whole pod, for what its containers share.
 	PodStateDir string
 	// Volumes has the directory of each of the pod's claims that is not shared, by the claim's name.
 	Volumes map[string]string
-	// KeepPermissions names those of Volumes whose files are not the pod's alone, as with a PersistentVolume that has a Path. Leave their
-	// owners and modes as they are, whatever Security.FSGroup says.
+	// KeepPermissions names those of Volumes whose files are not the pod's alone, as with a PersistentVolume that has a
+	// Path. Leave their owners and modes as they are, whatever Security.FSGroup says.
 	KeepPermissions []string
 	// VolumeDirs has the directory of each of Pod.Volumes that is no claim, by its name. See [Running.VolumeDir].
 	VolumeDirs map[string]string
@@ -69,20 +72,21 @@ type Running struct {
 	// Log is the pod's log, which cluster.Node.Logs reads. It is safe for concurrent use.
 	Log io.Writer
 
-	// Network listens and dials as the pod: in its namespace, from its address, under its policies. It also dials services by
-	// name, as cluster.Node.Dialer does.
+	// Network listens and dials as the pod: in its namespace, from its address, under its policies. It also dials
+	// services by name, as cluster.Node.Dialer does.
 	Network clusterparts.Network
 	// NetNS is the path of the pod's network namespace until Run returns. It is empty unless the mode is Namespaces.
 	NetNS string
 	// DNS says how the pod resolves names. It is zero if the pod is to use the machine's resolver.
 	DNS DNS
 
-	// Lease is how long the node's lease lasts. The node renews it six times in that span, and [Agent.GoneBy] moves on each time.
+	// Lease is how long the node's lease lasts. The node renews it six times in that span, and [Agent.GoneBy] moves on
+	// each time.
 	Lease time.Duration
 	// Logger is the node's log, for what its operator should know.
 	Logger *slog.Logger
-	// Agent is what the runner and the node tell each other during this run. Pass it on as it is. Like Logger, it is nil in a
-	// Running that no node has made.
+	// Agent is what the runner and the node tell each other during this run. Pass it on as it is. Like Logger, it is
+	// nil in a Running that no node has made.
 	Agent Agent
 }
 
@@ -122,8 +126,8 @@ func (d DNS) ResolvConf() (text []byte) {
 	return text
 }
 
-// VolumeDir returns the path on this machine of the volume that a workload.Mount names, or "" if the node has none for it. The files
-// of a volume with Files are links through "..data", which is replaced when they change.
+// VolumeDir returns the path on this machine of the volume that a workload.Mount names, or "" if the node has none for
+// it. The files of a volume with Files are links through "..data", which is replaced when they change.
 func (r Running) VolumeDir(name string) string {
 	if v, _ := r.Volume(name); v.Claim != "" {
 		return r.Volumes[v.Claim]
@@ -131,8 +135,8 @@ func (r Running) VolumeDir(name string) string {
 	return r.VolumeDirs[name]
 }
 
-// Addr returns where the pod has to listen for one of its Ports, given by name or number; "" is the first TCP port. With
-// SharedAddress that is another port than the declared one. It is the zero value if the pod has no such port.
+// Addr returns where the pod has to listen for one of its Ports, given by name or number; "" is the first TCP port.
+// With SharedAddress that is another port than the declared one. It is the zero value if the pod has no such port.
 func (r Running) Addr(port string) netip.AddrPort {
 	return r.addrOfPort(workload.FindPort(r.Ports, port))
 }
@@ -147,14 +151,19 @@ func (r Running) addrOfPort(i int) netip.AddrPort {
 	return netip.AddrPortFrom(r.Status.Addrs[0], r.Ports[i].Port)
 }
 
-// Listen listens on one of the pod's TCP ports, named as for [Running.Addr], in all its address families. The listener is closed
-// when Run's context ends or Run returns. The connections that it has accepted are closed when Run returns or Kill is closed, so
-// finish their requests first, as http.Server.Shutdown does. [ProbeTCP] counts such a port as open without connecting to it.
+// Listen listens on one of the pod's TCP ports, named as for [Running.Addr], in all its address families. The listener
+// is closed when Run's context ends or Run returns. The connections that it has accepted are closed when Run returns or
+// Kill is closed, so finish their requests first, as http.Server.Shutdown does. [ProbeTCP] counts such a port as open
+// without connecting to it.
 func (r Running) Listen(port string) (net.Listener, error) {
 	i := workload.FindPort(r.Ports, port)
 	agent, fromNode := r.Agent.(nodeAgent)
 	if i < 0 || !fromNode {
-		return nil, &clusterparts.FieldError{Object: "Pod " + r.Key(), Path: "ports", Reason: fmt.Sprintf("has no port %q", port)}
+		return nil, &clusterparts.FieldError{
+			Object: "Pod " + r.Key(),
+			Path:   "ports",
+			Reason: fmt.Sprintf("has no port %q", port),
+		}
 	}
 	addr := r.addrOfPort(i).String()
 	if len(r.Status.Addrs) > 1 && (r.NetNS != "" || len(r.Status.Ports) > 0) { // the port is the pod's at any address

@@ -19,16 +19,18 @@ import (
 // maxServiceVariables keeps a crowded namespace from filling a process's environment.
 const maxServiceVariables = 1000
 
-// ServiceVariables returns a new map with the variables by which a process finds the services of its namespace without DNS, as in
-// Kubernetes: <NAME>_SERVICE_HOST is the first virtual IP, <NAME>_SERVICE_PORT the first port, and <NAME>_SERVICE_PORT_<PORT> each
-// named one. It has the services that exist now, in the order of their names, until there are about 1,000 variables. A service without
-// a virtual IP, or whose name begins with a digit, is left out. The map is empty without a Store or a LocalKV, or if ctx or the store has ended.
+// ServiceVariables returns a new map with the variables by which a process finds the services of its namespace without
+// DNS, as in Kubernetes: <NAME>_SERVICE_HOST is the first virtual IP, <NAME>_SERVICE_PORT the first port, and
+// <NAME>_SERVICE_PORT_<PORT> each named one. It has the services that exist now, in the order of their names, until
+// there are about 1,000 variables. A service without a virtual IP, or whose name begins with a digit, is left out. The
+// map is empty without a Store or a LocalKV, or if ctx or the store has ended.
 func (r Running) ServiceVariables(ctx context.Context) map[string]string {
 	return r.serviceVariables(ctx, false)
 }
 
-// ServiceLinks is ServiceVariables with those of Docker's links too, as Kubernetes has them: <NAME>_PORT is tcp://ADDRESS:PORT of the first
-// port, and each port has <NAME>_PORT_<NUMBER>_<PROTOCOL>, also with _PROTO, _PORT and _ADDR.
+// ServiceLinks is ServiceVariables with those of Docker's links too, as Kubernetes has them: <NAME>_PORT is
+// tcp://ADDRESS:PORT of the first port, and each port has <NAME>_PORT_<NUMBER>_<PROTOCOL>, also with _PROTO, _PORT and
+// _ADDR.
 func (r Running) ServiceLinks(ctx context.Context) map[string]string {
 	return r.serviceVariables(ctx, true)
 }
@@ -36,9 +38,15 @@ func (r Running) ServiceLinks(ctx context.Context) map[string]string {
 func addLinks(env map[string]string, s clusterparts.Service) {
 	prefix := variableName("", s.Name) + "_PORT"
 	for _, port := range slices.Backward(s.Ports) {
-		protocol, number := strings.ToLower(string(cmp.Or(port.Protocol, clusterparts.TCP))), strconv.Itoa(int(port.Port))
-		link, name := protocol+"://"+net.JoinHostPort(s.VIPs[0].String(), number), variableName(prefix, "_"+number+"_"+protocol)
-		env[prefix], env[name], env[name+"_PROTO"], env[name+"_PORT"], env[name+"_ADDR"] = link, link, protocol, number, s.VIPs[0].String()
+		protocol := strings.ToLower(string(cmp.Or(port.Protocol, clusterparts.TCP)))
+		number := strconv.Itoa(int(port.Port))
+		link, name := protocol+"://"+net.JoinHostPort(s.VIPs[0].String(), number), variableName(prefix,
+			"_"+number+"_"+protocol)
+		env[prefix] = link
+		env[name] = link
+		env[name+"_PROTO"] = protocol
+		env[name+"_PORT"] = number
+		env[name+"_ADDR"] = s.VIPs[0].String()
 	}
 }
 
@@ -68,12 +76,14 @@ func (r Running) serviceVariables(ctx context.Context, withLinks bool) map[strin
 	return env
 }
 
-// ServiceHosts returns lines of /etc/hosts for a pod without [Running.DNS]: the virtual IPs of the services that its namespace has now,
-// under the names that DNS has for them in cluster.local. It is empty without a Store or a LocalKV, or if ctx or the store has ended.
+// ServiceHosts returns lines of /etc/hosts for a pod without [Running.DNS]: the virtual IPs of the services that its
+// namespace has now, under the names that DNS has for them in cluster.local. It is empty without a Store or a LocalKV,
+// or if ctx or the store has ended.
 func (r Running) ServiceHosts(ctx context.Context) (lines []byte) {
 	for s := range r.services(ctx) {
 		for _, vip := range s.VIPs {
-			lines = fmt.Appendf(lines, "%v %[2]s.%[3]s.svc.cluster.local %[2]s.%[3]s.svc %[2]s.%[3]s %[2]s\n", vip, s.Name, r.Namespace)
+			lines = fmt.Appendf(lines, "%v %[2]s.%[3]s.svc.cluster.local %[2]s.%[3]s.svc %[2]s.%[3]s %[2]s\n",
+				vip, s.Name, r.Namespace)
 		}
 	}
 	return lines
@@ -88,7 +98,8 @@ func (r Running) services(ctx context.Context) iter.Seq[clusterparts.Service] {
 		} else if share == nil {
 			return
 		}
-		for kv, err := range share.Range(ctx, raftstore.Range{Prefix: workload.Prefix + "services/" + r.Namespace + "/"}, raftstore.Local()) {
+		for kv, err := range share.Range(ctx,
+			raftstore.Range{Prefix: workload.Prefix + "services/" + r.Namespace + "/"}, raftstore.Local()) {
 			var s clusterparts.Service
 			if err != nil || json.Unmarshal(kv.Value, &s) == nil && len(s.VIPs) > 0 && !yield(s) {
 				return

@@ -6,17 +6,17 @@ import "time"
 type Usage struct {
 	// Memory is the bytes that the kernel cannot take back while the pod runs, so without cached files.
 	Memory int64
-	// Disk is the bytes that the pod holds on the disk of Running.Dir, that its end would free, and that the node does not find by
-	// reading StateDir: files that are deleted but open, or a container's writable layer.
+	// Disk is the bytes that the pod holds on the disk of Running.Dir, that its end would free, and that the node does
+	// not find by reading StateDir: files that are deleted but open, or a container's writable layer.
 	Disk int64
 	// CPU is the processor time that the pod has used since it started. The node makes a rate of it.
 	CPU time.Duration
 }
 
-// MeasureWith tells the node how to learn what the pod uses, for the rest of this run. It is optional, but only pods that are
-// measured have a cluster.Node.Usage, are autoscaled by it, and can be evicted by a node that is short of memory. The node
-// calls measure at most a few times a second and from other goroutines, perhaps just after Run has returned. A later call replaces
-// the function.
+// MeasureWith tells the node how to learn what the pod uses, for the rest of this run. It is optional, but only pods
+// that are measured have a cluster.Node.Usage, are autoscaled by it, and can be evicted by a node that is short of
+// memory. The node calls measure at most a few times a second and from other goroutines, perhaps just after Run has
+// returned. A later call replaces the function.
 func (r Running) MeasureWith(measure func() Usage) {
 	if agent, fromNode := r.Agent.(interface{ MeasureWith(func() Usage) }); fromNode {
 		agent.MeasureWith(measure)

@@ -12,19 +12,23 @@ import (
 // openAccessKinds has ServiceAccounts and roles. They are only stored, for package cluster/apiserver.
 func openAccessKinds(f tableFactory) []Kind {
 	const rbac = "rbac.authorization.k8s.io/v1"
-	rows := newTable(f, workload.Prefix+"access/", func(*raftstore.Tx, string, *json.RawMessage, *json.RawMessage) error { return nil })
+	rows := newTable(f, workload.Prefix+"access/",
+		func(*raftstore.Tx, string, *json.RawMessage, *json.RawMessage) error { return nil })
 	open := func(apiVersion, name string, namespaced bool, shape func() (any, *manifest.Meta)) Kind {
-		return f.newKind(apiVersion, name, namespaced, storeAsWritten(rows, func(data json.RawMessage) ([]string, error) {
-			into, meta := shape()
-			errs, unread := decodeObject(name, data, into, meta)
-			if len(meta.Name) > 253 || strings.ContainsAny(meta.Name, "/%") || meta.Name == "." || meta.Name == ".." { // roles have names such as system:x
-				errs.Add("metadata.name", `must have at most 253 characters, and no "/" or "%"`)
-			}
-			if namespaced && meta.Namespace != "" {
-				errs.Check("metadata.namespace", manifest.DNSLabel(meta.Namespace))
-			}
-			return unread, errs.Err()
-		}))
+		return f.newKind(apiVersion, name, namespaced,
+			storeAsWritten(rows, func(data json.RawMessage) ([]string, error) {
+				into, meta := shape()
+				errs, unread := decodeObject(name, data, into, meta)
+				if len(meta.Name) > 253 || strings.ContainsAny(meta.Name, "/%") || meta.Name == "." ||
+					meta.Name == ".." {
+					// Roles have names such as system:x.
+					errs.Add("metadata.name", `must have at most 253 characters, and no "/" or "%"`)
+				}
+				if namespaced && meta.Namespace != "" {
+					errs.Check("metadata.namespace", manifest.DNSLabel(meta.Namespace))
+				}
+				return unread, errs.Err()
+			}))
 	}
 	return []Kind{
 		open("v1", "ServiceAccount", true, serviceAccountShape),

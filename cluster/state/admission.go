@@ -9,9 +9,11 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// openAdmissionKinds has the kinds by which Kubernetes completes and checks new pods. They are only stored, so what they ask for is unread.
+// openAdmissionKinds has the kinds by which Kubernetes completes and checks new pods. They are only stored, so what
+// they ask for is unread.
 func openAdmissionKinds(f tableFactory) []Kind {
-	rows := newTable(f, workload.Prefix+"admission/", func(*raftstore.Tx, string, *json.RawMessage, *json.RawMessage) error { return nil })
+	rows := newTable(f, workload.Prefix+"admission/",
+		func(*raftstore.Tx, string, *json.RawMessage, *json.RawMessage) error { return nil })
 	return []Kind{
 		f.newKind("scheduling.k8s.io/v1", "PriorityClass", false, storeAsWritten(rows, checkPriorityClass)),
 		f.newKind("v1", "LimitRange", true, storeAsWritten(rows, checkLimitRange)),
@@ -29,7 +31,11 @@ func checkPriorityClass(data json.RawMessage) ([]string, error) {
 	}
 	errs, unread := decodeObject("PriorityClass", data, &m, &m.Metadata)
 	errs.Check("metadata.name", manifest.DNSSubdomain(m.Metadata.Name))
-	for path, asks := range map[string]bool{"value": m.Value != 0, "globalDefault": m.GlobalDefault, "preemptionPolicy": m.PreemptionPolicy == "Never"} {
+	for path, asks := range map[string]bool{
+		"value":            m.Value != 0,
+		"globalDefault":    m.GlobalDefault,
+		"preemptionPolicy": m.PreemptionPolicy == "Never",
+	} {
 		if asks {
 			unread = append(unread, path)
 		}

@@ -24,18 +24,20 @@ const maxManifestBytes = 16 << 20
 // Applied says what became of one object in the manifests given to [Tables.Apply] or [Tables.Delete].
 type Applied struct {
 	Kind string // as in the manifest
-	// Key is that of its row: kind/namespace/name in Tables.Manifests, and namespace/name or the name in the other tables.
+	// Key is that of its row: kind/namespace/name in Tables.Manifests, and namespace/name or the name in the other
+	// tables.
 	Key string
 	// Unread has the paths of the fields that take no effect, or may not: see workload.Runtime.
 	Unread []string
-	// Skipped means that Apply left the object out, because its controller is among the manifests and makes its own. The output
-	// of kubectl get all has such objects: a Deployment's ReplicaSets and their pods.
+	// Skipped means that Apply left the object out, because its controller is among the manifests and makes its own.
+	// The output of kubectl get all has such objects: a Deployment's ReplicaSets and their pods.
 	Skipped bool
 }
 
-// Apply puts the objects of Kubernetes manifests into their tables, like kubectl apply -f: all in one transaction, or none. The
-// text is YAML or JSON, in UTF-8 or UTF-16, and may have several documents and Lists. The default namespace is "default". Each
-// object replaces its row; no fields are merged. One with only a generateName is named by that and a hash of its content.
+// Apply puts the objects of Kubernetes manifests into their tables, like kubectl apply -f: all in one transaction, or
+// none. The text is YAML or JSON, in UTF-8 or UTF-16, and may have several documents and Lists. The default namespace
+// is "default". Each object replaces its row; no fields are merged. One with only a generateName is named by that and a
+// hash of its content.
 //
 //	Deployment, ReplicaSet, StatefulSet, DaemonSet,    Tables.Manifests; see workload.FromManifest
 //	Job, CronJob, HorizontalPodAutoscaler,
@@ -50,17 +52,20 @@ type Applied struct {
 //	Ingress, IngressClass, the Gateway API's kinds     Tables.RouteObjects
 //	NetworkPolicy, ClusterNetworkPolicy                Tables.Policies and ClusterPolicies
 //
-// Each object is stored as it was written, and [Kind.Get] returns it. An unknown field is kept and named in Unread. A near miss
-// of a known one, such as "replica", is refused, as is any unknown field of a network policy. A Service from the output of kubectl
-// get, which has a uid, gets new cluster IPs if its own lie outside the ranges, and they are named in Unread.
+// Each object is stored as it was written, and [Kind.Get] returns it. An unknown field is kept and named in Unread. A
+// near miss of a known one, such as "replica", is refused, as is any unknown field of a network policy. A Service from
+// the output of kubectl get, which has a uid, gets new cluster IPs if its own lie outside the ranges, and they are
+// named in Unread.
 //
-// Apply returns the revision and the objects in the order of the text. It does not wait for pods: Tables.Manifests.Wait does.
+// Apply returns the revision and the objects in the order of the text. It does not wait for pods: Tables.Manifests.Wait
+// does.
 //
-// Errors: a *clusterparts.FieldError for each invalid field, for each object of another kind and for text that is not YAML or has
-// no object or aliases that add more than 4 MiB, joined, each after the line of its document, and at most 50; raftstore.ErrTooLarge if
-// the text has more than 16 MiB, or the objects do not fit one transaction, which has at most 3 MiB and 4,096 reads and writes: a
-// workload takes two, and another object at least three and its size twice; those of the tables' Put. A FieldError names its
-// object as "Kind namespace/name", or "Kind name" for a kind without a namespace.
+// Errors: a *clusterparts.FieldError for each invalid field, for each object of another kind and for text that is not
+// YAML or has no object or aliases that add more than 4 MiB, joined, each after the line of its document, and at most
+// 50; raftstore.ErrTooLarge if the text has more than 16 MiB, or the objects do not fit one transaction, which has at
+// most 3 MiB and 4,096 reads and writes: a workload takes two, and another object at least three and its size twice;
+// those of the tables' Put. A FieldError names its object as "Kind namespace/name", or "Kind name" for a kind without a
+// namespace.
 func (t *Tables) Apply(ctx context.Context, manifests []byte) (raftstore.Revision, []Applied, error) {
 	objects, errs := t.parseManifests(manifests)
 	skipControlledObjects(objects)
@@ -75,9 +80,10 @@ func (t *Tables) Apply(ctx context.Context, manifests []byte) (raftstore.Revisio
 	return t.writeObjects(ctx, objects)
 }
 
-// Delete deletes the objects that manifests name, like kubectl delete -f --ignore-not-found: all in one transaction, or none. It
-// reads only their kinds and names. The pods of a deleted workload stop afterwards. Deleting a Namespace removes only its labels,
-// and deleting a PersistentVolumeClaim removes its data, unless its volume is retained. Text, results and errors are as for [Tables.Apply].
+// Delete deletes the objects that manifests name, like kubectl delete -f --ignore-not-found: all in one transaction, or
+// none. It reads only their kinds and names. The pods of a deleted workload stop afterwards. Deleting a Namespace
+// removes only its labels, and deleting a PersistentVolumeClaim removes its data, unless its volume is retained. Text,
+// results and errors are as for [Tables.Apply].
 func (t *Tables) Delete(ctx context.Context, manifests []byte) (raftstore.Revision, []Applied, error) {
 	objects, errs := t.parseManifests(manifests)
 	if err := errs.join(); err != nil {
@@ -143,7 +149,10 @@ func (t *Tables) parseManifests(text []byte) (objects []*manifestObject, errs ma
 		return nil, manifestErrors{schema.ErrNoStore}
 	}
 	if len(text) > maxManifestBytes {
-		return nil, manifestErrors{fmt.Errorf("cluster: the manifests have %d bytes, and may have %d; pass them in parts: %w", len(text), maxManifestBytes, raftstore.ErrTooLarge)}
+		return nil, manifestErrors{
+			fmt.Errorf("cluster: the manifests have %d bytes, and may have %d; pass them in parts: %w",
+				len(text), maxManifestBytes, raftstore.ErrTooLarge),
+		}
 	}
 	checkKind := func(meta manifest.TypeMeta) string {
 		_, err := t.Kind(meta.Kind)
@@ -169,7 +178,9 @@ func (t *Tables) parseManifests(text []byte) (objects []*manifestObject, errs ma
 		o.source, objects = found.Source, append(objects, o)
 	}
 	if len(objects)+len(errs) == 0 {
-		return nil, manifestErrors{&clusterparts.FieldError{Object: "manifests", Reason: "must have at least one object"}}
+		return nil, manifestErrors{
+			&clusterparts.FieldError{Object: "manifests", Reason: "must have at least one object"},
+		}
 	}
 	return objects, errs
 }
@@ -194,7 +205,8 @@ func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
 		errs.Faults = manifest.Decode(found.Data, &head)
 	}
 	errs.Faults = slices.DeleteFunc(errs.Faults, func(f manifest.Fault) bool {
-		// Without its misspelled namespace, the object would be taken for one of "default". The kind's reader judges all else.
+		// Without its misspelled namespace, the object would be taken for one of "default". The kind's reader judges
+		// all else.
 		field, inMetadata := strings.CutPrefix(f.Path, "metadata.")
 		return f.IsUnknown() && !(inMetadata && meta.Namespace == "" && manifest.IsNearMiss(field, "namespace"))
 	})
@@ -205,7 +217,8 @@ func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
 	if group := groupOf(found.APIVersion); strings.Contains(group, ".") && group != groupOf(kind.APIVersion) {
 		errs.Addf("apiVersion", "is %q; must be %s", found.APIVersion, kind.APIVersion)
 	}
-	if len(errs.Faults) == 0 && meta.Name == "" && meta.GenerateName != "" && kind.rows.redact == nil { // a Secret's hash would confirm a guess
+	if len(errs.Faults) == 0 && meta.Name == "" && meta.GenerateName != "" && kind.rows.redact == nil {
+		// A Secret's hash would confirm a guess.
 		meta.Name, found.Data = generateName(meta.GenerateName, found.Data)
 	} else if len(errs.Faults) == 0 && meta.Name == "" {
 		errs.Add("metadata.name", "is required")
@@ -278,7 +291,8 @@ func (t *Tables) writeObjects(ctx context.Context, objects []*manifestObject) (r
 	})
 	// A field that the store itself refuses is the number of the transaction's operations.
 	if _, tooMany := errors.AsType[*clusterparts.FieldError](err); refused == nil && tooMany {
-		err = fmt.Errorf("%w: %v", raftstore.ErrTooLarge, err) //nolint:errorlint // no field of the manifests is invalid
+		err = fmt.Errorf("%w: %v",
+			raftstore.ErrTooLarge, err) //nolint:errorlint // no field of the manifests is invalid
 	}
 	if errors.Is(err, raftstore.ErrTooLarge) {
 		err = explainTooLarge(objects, err)
@@ -297,7 +311,10 @@ func explainTooLarge(objects []*manifestObject, err error) error {
 	largest := slices.MaxFunc(objects, func(a, b *manifestObject) int { return len(a.data) - len(b.data) })
 	name := largest.kind.describe(largest.id.namespace, largest.id.name)
 	if len(objects) == 1 {
-		return fmt.Errorf("%s: does not fit one transaction, which holds it as JSON and as its row; make it smaller: %w", name, err)
+		return fmt.Errorf(
+			"%s: does not fit one transaction, which holds it as JSON and as its row; make it smaller: %w", name, err,
+		)
 	}
-	return fmt.Errorf("cluster: %d objects do not fit one transaction, so none was written; pass them in parts (the largest is %s): %w", len(objects), name, err)
+	return fmt.Errorf("cluster: %d objects do not fit one transaction, so none was written; pass them in parts (the largest is %s): %w",
+		len(objects), name, err)
 }

@@ -38,7 +38,8 @@ func (errs *manifestErrors) join() error {
 	return errors.Join(*errs...)
 }
 
-// nameObject gives the faults in err the name that the manifest has for their object. The tables name it by their own types and keys.
+// nameObject gives the faults in err the name that the manifest has for their object. The tables name it by their own
+// types and keys.
 func nameObject(name string, err error) {
 	switch err := err.(type) { //nolint:errorlint // it walks the tree itself
 	case *clusterparts.FieldError:

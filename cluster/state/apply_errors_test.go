@@ -45,11 +45,13 @@ func TestHostileManifestsGetShortErrors(t *testing.T) {
 			"kind: is":        strings.Repeat("---\nkind: Odd\n", 10_000),
 			"and more errors": strings.Repeat("---\n"+strings.Replace(job, "Never", "Soon", 1)+"\n", 100),
 		} {
-			if _, _, err := l.Apply(l.ctx, []byte(text)); err == nil || !strings.Contains(err.Error(), want) || strings.Count(err.Error(), "\n") > 50 {
+			_, _, err := l.Apply(l.ctx, []byte(text))
+			if err == nil || !strings.Contains(err.Error(), want) || strings.Count(err.Error(), "\n") > 50 {
 				l.Errorf("want %q in at most 51 lines: %.500v", want, err)
 			}
 		}
-		if _, _, err := l.Apply(l.ctx, []byte(job+strings.Repeat(" ", 16<<20))); !errors.Is(err, raftstore.ErrTooLarge) {
+		_, _, err := l.Apply(l.ctx, []byte(job+strings.Repeat(" ", 16<<20)))
+		if !errors.Is(err, raftstore.ErrTooLarge) {
 			l.Errorf("16 MiB: %v", err)
 		}
 		l.expectNoKeys("after all were refused")
@@ -60,7 +62,8 @@ func TestErrorsNameEachObjectInOneWay(t *testing.T) {
 	onStoreAndClient(t, func(l *lab) {
 		expectNamed := func(name, text string) {
 			l.Helper()
-			if _, _, err := l.Apply(l.ctx, []byte(text)); err == nil || strings.Count(err.Error(), ": "+name+": ") != 1+strings.Count(err.Error(), "\n") {
+			_, _, err := l.Apply(l.ctx, []byte(text))
+			if err == nil || strings.Count(err.Error(), ": "+name+": ") != 1+strings.Count(err.Error(), "\n") {
 				l.Errorf("want %s in each line: %v", name, err)
 			}
 		}
@@ -74,6 +77,7 @@ func TestErrorsNameEachObjectInOneWay(t *testing.T) {
 			expectNamed(name, strings.Replace(text, k.APIVersion, "other.example/v1", 1))
 		}
 		text, _ := sampleOf(l.kind("Deployment"), "")
-		expectNamed("Deployment default/a", strings.Replace(text, "{name: c}", "{name: c, volumeMounts: [{name: v, mountPath: /v}]}", 1))
+		expectNamed("Deployment default/a",
+			strings.Replace(text, "{name: c}", "{name: c, volumeMounts: [{name: v, mountPath: /v}]}", 1))
 	})
 }

@@ -20,7 +20,8 @@ func TestConfigMapsAndSecretsHoldOneMiB(t *testing.T) {
 	onStoreAndClient(t, func(l *lab) {
 		for field, text := range map[string]string{"data": value, "binaryData": encoded} {
 			l.apply(object("ConfigMap", field, text))
-			if row, err := l.ConfigMaps.Get(l.ctx, "default/a"); err != nil || string(row.Value.Values()["k"]) != value {
+			if row, err := l.ConfigMaps.Get(l.ctx, "default/a"); err != nil ||
+				string(row.Value.Values()["k"]) != value {
 				l.Errorf("%s does not read back: %v", field, err)
 			}
 			var written map[string]any
@@ -37,7 +38,8 @@ func TestConfigMapsAndSecretsHoldOneMiB(t *testing.T) {
 		_, _, err := l.Apply(l.ctx, []byte(object("Secret", "stringData", value+"x")))
 		l.expectRefused(err, "data")
 		_, _, err = l.Apply(l.ctx, []byte(object("ConfigMap", "data", value+value)))
-		if !errors.Is(err, raftstore.ErrTooLarge) || !strings.HasPrefix(err.Error(), "ConfigMap default/a: ") || strings.Contains(err.Error(), "in parts") {
+		if !errors.Is(err, raftstore.ErrTooLarge) || !strings.HasPrefix(err.Error(), "ConfigMap default/a: ") ||
+			strings.Contains(err.Error(), "in parts") {
 			l.Errorf("2 MiB: %v", err)
 		}
 	})

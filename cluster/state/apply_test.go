@@ -42,12 +42,19 @@ func onStoreAndClient(t *testing.T, test func(*lab)) {
 				l := &lab{T: t, ctx: t.Context(), store: servers.Leader()}
 				if through == "client" {
 					state.NewTables(state.Config{Store: l.store}) // as the node does whose client it is
-					c, err := client.Open(client.Config{Servers: []string{servers.Addr(servers.Names()[0])}, Network: servers.Network("app")})
+					c, err := client.Open(client.Config{
+						Servers: []string{servers.Addr(servers.Names()[0])},
+						Network: servers.Network("app"),
+					})
 					l.check(nil, err)
 					defer c.Close()
 					l.store = c
 				}
-				l.Tables = state.NewTables(state.Config{Store: l.store, Network: state.PodNetwork{Mode: state.Loopback}, SecretKey: make([]byte, 32)})
+				l.Tables = state.NewTables(state.Config{
+					Store:     l.store,
+					Network:   state.PodNetwork{Mode: state.Loopback},
+					SecretKey: make([]byte, 32),
+				})
 				test(l)
 			})
 		})
@@ -84,10 +91,12 @@ func (l *lab) expectWritten(k state.Kind, when, text string) state.Object {
 	if text != "" {
 		want, _ = yaml.YAMLToJSON([]byte(text))
 	}
-	if string(o.Written) != string(want) || o.Name != "a" || (o.Namespace == "default") != k.Namespaced || !strings.HasPrefix(o.Row.Key, k.Prefix) {
+	if string(o.Written) != string(want) || o.Name != "a" || (o.Namespace == "default") != k.Namespaced ||
+		!strings.HasPrefix(o.Row.Key, k.Prefix) {
 		l.Errorf("%s %s: %s/%s in %s is\n%s, want\n%s", k.Name, when, o.Namespace, o.Name, o.Row.Key, o.Written, want)
 	}
-	if all, at, err := k.List(l.ctx, "default"); err != nil || at < o.Row.Mod || !reflect.DeepEqual(all, []state.Object{o}) {
+	if all, at, err := k.List(l.ctx, "default"); err != nil || at < o.Row.Mod ||
+		!reflect.DeepEqual(all, []state.Object{o}) {
 		l.Errorf("%s %s: the list at %d is %+v, %v", k.Name, when, at, all, err)
 	}
 	return o
@@ -124,34 +133,42 @@ func joinSamples(parts ...kindSamples) kindSamples {
 }
 
 var samples = joinSamples(routeSamples, kindSamples{
-	"Deployment":              {"spec: {EXTRA " + selected + "}", "replica"},
-	"ReplicaSet":              {"spec: {EXTRA " + selected + "}", "Replicas"},
-	"ReplicationController":   {"spec: {EXTRA template: {metadata: {labels: {app: a}}, spec: {containers: [{name: c}]}}}", "replica"},
-	"StatefulSet":             {"spec: {EXTRA " + selected + "}", "servicename"},
-	"DaemonSet":               {"spec: {EXTRA " + selected + "}", "updateStrategi"},
-	"Job":                     {"spec: {EXTRA " + jobSpec + "}", "completion"},
-	"CronJob":                 {"spec: {EXTRA schedule: '@daily', jobTemplate: {spec: {" + jobSpec + "}}}", "suspends"},
-	"HorizontalPodAutoscaler": {"spec: {EXTRA scaleTargetRef: {kind: Deployment, name: a}, maxReplicas: 2}", "minReplica"},
-	"Pod":                     {"spec: {EXTRA containers: [{name: c}]}", "toleration"},
-	"PersistentVolumeClaim":   {"spec: {EXTRA accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}", "storageClasName"},
-	"PersistentVolume":        {"spec: {EXTRA accessModes: [ReadWriteOnce], capacity: {storage: 1Gi}, hostPath: {path: /a}}", "claimref"},
-	"StorageClass":            {"EXTRA provisioner: a.example", "reclaimpolicy"},
-	"PodDisruptionBudget":     {"spec: {EXTRA selector: {matchLabels: {app: a}}}", "minAvailabel"},
-	"Service":                 {"spec: {EXTRA ports: [{port: 80}]}", "selecter"},
-	"EndpointSlice":           {"EXTRA addressType: IPv4, endpoints: [{addresses: [10.0.0.1]}]", "prots"},
-	"Endpoints":               {"EXTRA subsets: [{addresses: [{ip: 10.0.0.1}]}]", "Subsets"},
-	"PriorityClass":           {"EXTRA description: a", "values"},
-	"LimitRange":              {"spec: {EXTRA}", "limit"},
-	"ConfigMap":               {"EXTRA data: {a: b}", "binarydata"},
-	"Secret":                  {"EXTRA type: Opaque", "stringdata"},
-	"ServiceAccount":          {"EXTRA automountServiceAccountToken: false", "secret"},
-	"Role":                    {"EXTRA rules: [{verbs: [get]}]", "aggregationRules"},
-	"ClusterRole":             {"EXTRA rules: [{verbs: [get]}]", "aggregationRules"},
-	"RoleBinding":             {"EXTRA roleRef: {kind: Role, name: a}", "subject"},
-	"ClusterRoleBinding":      {"EXTRA roleRef: {kind: ClusterRole, name: a}", "subject"},
-	"Namespace":               {"spec: {EXTRA}", "finalizer"},
-	"NetworkPolicy":           {"spec: {EXTRA podSelector: {}}", "ingres"},
-	"ClusterNetworkPolicy":    {"spec: {EXTRA tier: Admin, priority: 1, subject: {namespaces: {}}}", "egres"},
+	"Deployment": {"spec: {EXTRA " + selected + "}", "replica"},
+	"ReplicaSet": {"spec: {EXTRA " + selected + "}", "Replicas"},
+	"ReplicationController": {
+		"spec: {EXTRA template: {metadata: {labels: {app: a}}, spec: {containers: [{name: c}]}}}", "replica",
+	},
+	"StatefulSet": {"spec: {EXTRA " + selected + "}", "servicename"},
+	"DaemonSet":   {"spec: {EXTRA " + selected + "}", "updateStrategi"},
+	"Job":         {"spec: {EXTRA " + jobSpec + "}", "completion"},
+	"CronJob":     {"spec: {EXTRA schedule: '@daily', jobTemplate: {spec: {" + jobSpec + "}}}", "suspends"},
+	"HorizontalPodAutoscaler": {
+		"spec: {EXTRA scaleTargetRef: {kind: Deployment, name: a}, maxReplicas: 2}", "minReplica",
+	},
+	"Pod": {"spec: {EXTRA containers: [{name: c}]}", "toleration"},
+	"PersistentVolumeClaim": {
+		"spec: {EXTRA accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}", "storageClasName",
+	},
+	"PersistentVolume": {
+		"spec: {EXTRA accessModes: [ReadWriteOnce], capacity: {storage: 1Gi}, hostPath: {path: /a}}", "claimref",
+	},
+	"StorageClass":         {"EXTRA provisioner: a.example", "reclaimpolicy"},
+	"PodDisruptionBudget":  {"spec: {EXTRA selector: {matchLabels: {app: a}}}", "minAvailabel"},
+	"Service":              {"spec: {EXTRA ports: [{port: 80}]}", "selecter"},
+	"EndpointSlice":        {"EXTRA addressType: IPv4, endpoints: [{addresses: [10.0.0.1]}]", "prots"},
+	"Endpoints":            {"EXTRA subsets: [{addresses: [{ip: 10.0.0.1}]}]", "Subsets"},
+	"PriorityClass":        {"EXTRA description: a", "values"},
+	"LimitRange":           {"spec: {EXTRA}", "limit"},
+	"ConfigMap":            {"EXTRA data: {a: b}", "binarydata"},
+	"Secret":               {"EXTRA type: Opaque", "stringdata"},
+	"ServiceAccount":       {"EXTRA automountServiceAccountToken: false", "secret"},
+	"Role":                 {"EXTRA rules: [{verbs: [get]}]", "aggregationRules"},
+	"ClusterRole":          {"EXTRA rules: [{verbs: [get]}]", "aggregationRules"},
+	"RoleBinding":          {"EXTRA roleRef: {kind: Role, name: a}", "subject"},
+	"ClusterRoleBinding":   {"EXTRA roleRef: {kind: ClusterRole, name: a}", "subject"},
+	"Namespace":            {"spec: {EXTRA}", "finalizer"},
+	"NetworkPolicy":        {"spec: {EXTRA podSelector: {}}", "ingres"},
+	"ClusterNetworkPolicy": {"spec: {EXTRA tier: Admin, priority: 1, subject: {namespaces: {}}}", "egres"},
 })
 
 // sampleOf returns a manifest with one further field, if extra is not "", and the path of that.
@@ -238,7 +255,10 @@ func TestAnObjectIsNeverServedForAnotherRow(t *testing.T) {
 		k := l.kind("Service")
 		text, _ := sampleOf(k, "laterField")
 		l.apply(text)
-		l.check(l.Services.Update(l.ctx, "default/a", func(s *clusterparts.Service) error { s.Ports[0].Port = 81; return nil }))
+		l.check(l.Services.Update(l.ctx, "default/a", func(s *clusterparts.Service) error {
+			s.Ports[0].Port = 81
+			return nil
+		}))
 		l.expectWritten(k, "after Update", "")
 		l.apply(text)
 		applied := l.expectWritten(k, "applied again", text).Row
@@ -247,7 +267,8 @@ func TestAnObjectIsNeverServedForAnotherRow(t *testing.T) {
 
 		// An earlier release knows nothing of objects.
 		l.apply(text)
-		l.check(l.store.Put(l.ctx, applied.Key, []byte(strings.Replace(string(applied.Value), `"port":80`, `"port":83`, 1))))
+		l.check(l.store.Put(l.ctx, applied.Key,
+			[]byte(strings.Replace(string(applied.Value), `"port":80`, `"port":83`, 1))))
 		l.expectWritten(k, "after a put to the store", "")
 		l.apply(text)
 		l.check(l.store.Delete(l.ctx, applied.Key))
@@ -269,7 +290,8 @@ func TestObjectsOfPodsAndClaimsLastAsLongAsTheirRows(t *testing.T) {
 	onStoreAndClient(t, func(l *lab) {
 		pods, claims := l.kind("Pod"), l.kind("PersistentVolumeClaim")
 		pod, _ := sampleOf(pods, "laterField")
-		pod = strings.Replace(pod, "containers:", "volumes: [{name: v, persistentVolumeClaim: {claimName: a}}], containers:", 1)
+		pod = strings.Replace(pod, "containers:",
+			"volumes: [{name: v, persistentVolumeClaim: {claimName: a}}], containers:", 1)
 		claim, _ := sampleOf(claims, "laterField")
 		l.apply(pod + "\n---\n" + claim)
 		l.check(l.Pods.Bind(l.ctx, scheduler.Placement{Pod: scheduler.ParseRef("default/a"), Node: "n1"}))
@@ -303,20 +325,24 @@ func TestObjectsOfPodsAndClaimsLastAsLongAsTheirRows(t *testing.T) {
 // This is the stored form. If it stops reading back, so does every object that a cluster has.
 func TestStoredObjectsStayReadable(t *testing.T) {
 	onStoreAndClient(t, func(l *lab) {
-		l.check(l.store.Put(l.ctx, "/cluster/claims/default/a", []byte(`{"namespace":"default","name":"a","size":9007199254740993,"status":{"node":"n"}}`)))
-		l.check(l.store.Put(l.ctx, "/cluster/objects//cluster/claims/default/a", []byte(`{"row":"5a9190a959f51c58d7c19e2dff5dd6ec","object":{"later":1}}`)))
+		l.check(l.store.Put(l.ctx, "/cluster/claims/default/a",
+			[]byte(`{"namespace":"default","name":"a","size":9007199254740993,"status":{"node":"n"}}`)))
+		l.check(l.store.Put(l.ctx, "/cluster/objects//cluster/claims/default/a",
+			[]byte(`{"row":"5a9190a959f51c58d7c19e2dff5dd6ec","object":{"later":1}}`)))
 		l.expectWritten(l.kind("PersistentVolumeClaim"), "as stored", "{later: 1}")
 	})
 }
 
 func TestKindsWorkInATransactionOfTheCaller(t *testing.T) {
 	onStoreAndClient(t, func(l *lab) {
-		k, object := l.kind("Service"), json.RawMessage(`{"metadata":{"name":"a"},"spec":{"later":1,"ports":[{"port":80}]}}`)
+		k := l.kind("Service")
+		object := json.RawMessage(`{"metadata":{"name":"a"},"spec":{"later":1,"ports":[{"port":80}]}}`)
 		errDryRun := errors.New("dry run")
 		_, err := l.store.Update(l.ctx, func(tx *raftstore.Tx) error {
 			unread, err := k.PutTx(tx, object)
 			o, getErr := k.GetTx(tx, "default", "a")
-			if err != nil || getErr != nil || len(unread) != 1 || !strings.Contains(string(o.Written), `"kind":"Service"`) ||
+			if err != nil || getErr != nil || len(unread) != 1 ||
+				!strings.Contains(string(o.Written), `"kind":"Service"`) ||
 				!strings.Contains(string(o.Row.Value), `"clusterIP":"127.96.`) {
 				l.Errorf("%q, %v; %s in %s, %v", unread, err, o.Written, o.Row.Value, getErr)
 			}
@@ -351,9 +377,13 @@ func TestWaitAndHistoryFollowTheLeadersWrites(t *testing.T) {
 		go func() {
 			time.Sleep(time.Second)
 			status, _ := json.Marshal(workload.Status{
-				Created: row.Create, Observed: row.Mod, State: workload.Complete, Templates: []workload.TemplateStatus{{Hash: "h", Number: 3}},
+				Created:   row.Create,
+				Observed:  row.Mod,
+				State:     workload.Complete,
+				Templates: []workload.TemplateStatus{{Hash: "h", Number: 3}},
 			})
-			_, _ = l.store.Put(l.ctx, workload.Prefix+"revisions/"+row.Key+"|h", []byte(`{"hash":"h"}`)) // Wait notices a failure
+			// Wait notices a failure.
+			_, _ = l.store.Put(l.ctx, workload.Prefix+"revisions/"+row.Key+"|h", []byte(`{"hash":"h"}`))
 			_, _ = l.store.Put(l.ctx, workload.Prefix+"status/"+row.Key, status)
 		}()
 		ctx, cancel := context.WithTimeout(l.ctx, time.Minute)
@@ -372,7 +402,8 @@ func TestOneTransactionHolds1300Objects(t *testing.T) {
 			fmt.Fprintf(&text, `{"apiVersion":"v1","kind":"Namespace","metadata":{"name":"n%d"}}`+"\n---\n", i)
 		}
 		l.apply(text.String())
-		if all, _, err := l.kind("Namespace").List(l.ctx, ""); err != nil || len(all) != 1300 || all[1299].Written == nil {
+		all, _, err := l.kind("Namespace").List(l.ctx, "")
+		if err != nil || len(all) != 1300 || all[1299].Written == nil {
 			l.Errorf("%d objects, %v", len(all), err)
 		}
 	})
@@ -392,7 +423,8 @@ func TestTablesWithoutANetworkAskTheStore(t *testing.T) {
 		agree(schema.Agreed{})
 		_, _, err = l.Apply(l.ctx, []byte(service))
 		l.expectRefused(err, "Services")
-		if _, _, err = l.Apply(l.ctx, []byte(policy)); err == nil || !strings.Contains(err.Error(), "cannot be enforced") {
+		_, _, err = l.Apply(l.ctx, []byte(policy))
+		if err == nil || !strings.Contains(err.Error(), "cannot be enforced") {
 			l.Errorf("a policy: %v", err)
 		}
 		ranges := netip.MustParsePrefix("10.7.0.0/24")
@@ -413,11 +445,15 @@ func FuzzApply(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		synctest.Test(t, func(t *testing.T) {
-			tables := state.NewTables(state.Config{Store: raftstoretest.New(t, 1).Leader(), Network: state.PodNetwork{Mode: state.Loopback}})
+			tables := state.NewTables(state.Config{
+				Store:   raftstoretest.New(t, 1).Leader(),
+				Network: state.PodNetwork{Mode: state.Loopback},
+			})
 			_, applied, _ := tables.Apply(t.Context(), data) // none with an error
 			for _, o := range applied {
 				k, _ := tables.Kind(o.Kind)
-				if all, _, err := k.List(t.Context(), ""); !o.Skipped && (err != nil || len(all) == 0 || all[0].Written == nil) {
+				all, _, err := k.List(t.Context(), "")
+				if !o.Skipped && (err != nil || len(all) == 0 || all[0].Written == nil) {
 					t.Errorf("%s was applied, but reads back as %+v, %v", o.Key, all, err)
 				}
 			}

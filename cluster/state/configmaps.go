@@ -14,8 +14,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// ConfigMap has settings that pods get as variables or as files: see workload.EnvSource and workload.FileSource. Its keys have 1 to 253
-// letters, digits, "-", "_" and ".". It must fit a transaction, which has 3 MiB, as JSON; through Apply it must fit twice.
+// ConfigMap has settings that pods get as variables or as files: see workload.EnvSource and workload.FileSource. Its
+// keys have 1 to 253 letters, digits, "-", "_" and ".". It must fit a transaction, which has 3 MiB, as JSON; through
+// Apply it must fit twice.
 type ConfigMap struct {
 	Namespace   string              `json:"namespace,omitempty"` // default: from the row's key
 	Name        string              `json:"name,omitempty"`      // default: from the row's key
@@ -88,11 +89,15 @@ func admitConfigMap(_ *raftstore.Tx, key string, old, c *ConfigMap) error {
 }
 
 func errImmutable(kind, key string) error {
-	return &clusterparts.FieldError{Object: kind + " " + key, Path: "immutable", Reason: "is set, so the data cannot change; delete it first"}
+	return &clusterparts.FieldError{
+		Object: kind + " " + key,
+		Path:   "immutable",
+		Reason: "is set, so the data cannot change; delete it first",
+	}
 }
 
-// configManifest is what the manifests of ConfigMaps and Secrets have in common. The values are decoded apart, since a decoder's
-// faults quote them.
+// configManifest is what the manifests of ConfigMaps and Secrets have in common. The values are decoded apart, since a
+// decoder's faults quote them.
 type configManifest struct {
 	manifest.TypeMeta
 	Metadata  manifest.Meta   `json:"metadata"`
@@ -115,7 +120,9 @@ func configMapFromManifest(data json.RawMessage) (ConfigMap, []string, error) {
 }
 
 // decodeObject fills in a struct, which has meta. The unknown fields are unread, unless they are near misses.
-func decodeObject(kind string, data []byte, into any, meta *manifest.Meta) (errs *validation.FieldErrors, unread []string) {
+func decodeObject(
+	kind string, data []byte, into any, meta *manifest.Meta,
+) (errs *validation.FieldErrors, unread []string) {
 	faults := manifest.Decode(data, into)
 	errs = &validation.FieldErrors{Object: kind + " " + strings.TrimPrefix(meta.Namespace+"/"+meta.Name, "/")}
 	for _, f := range faults {

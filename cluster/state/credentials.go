@@ -29,7 +29,8 @@ type Role string
 
 // The roles.
 const (
-	// ServerRole is for a node with a replica of the store. It gets the key of the authority, and is trusted with everything.
+	// ServerRole is for a node with a replica of the store. It gets the key of the authority, and is trusted with
+	// everything.
 	ServerRole Role = Role(trust.Server)
 	// WorkerRole is for a node without a replica. It reads and writes only its share.
 	WorkerRole Role = Role(trust.Worker)
@@ -43,26 +44,30 @@ var (
 	ErrTokenExpired = trust.ErrExpired
 	// ErrRevoked follows [Credentials.Revoke], or cluster.Node.Forget.
 	ErrRevoked = trust.ErrRevoked
-	// ErrUnknownCredential is for a token that has expired over 30 days ago, or is newer than the backup that was restored.
+	// ErrUnknownCredential is for a token that has expired over 30 days ago, or is newer than the backup that was
+	// restored.
 	ErrUnknownCredential = trust.ErrUnknown
-	// ErrOtherCluster means that a server could not prove that it belongs to the cluster. It has learned nothing of the credential.
+	// ErrOtherCluster means that a server could not prove that it belongs to the cluster. It has learned nothing of the
+	// credential.
 	ErrOtherCluster = trust.ErrOtherCluster
 )
 
-// ErrNoAuthority means that the cluster does not use tokens, or with cluster.Config.TLS only those for workers: see cluster.Config.Token.
+// ErrNoAuthority means that the cluster does not use tokens, or with cluster.Config.TLS only those for workers: see
+// cluster.Config.Token.
 var ErrNoAuthority = trust.ErrNoAuthority
 
 // TokenOptions describe a token.
 type TokenOptions struct {
 	// Role is required.
 	Role Role
-	// Name is the only one that the holder may have: a DNS name in lower case, of at most 63 characters. Required for a client.
-	// Default for a server: any; for a worker: any that no node has, and that no operator has given labels.
+	// Name is the only one that the holder may have: a DNS name in lower case, of at most 63 characters. Required for a
+	// client. Default for a server: any; for a worker: any that no node has, and that no operator has given labels.
 	Name string
-	// TTL is how long the token is good, for any number of uses: 1 s to 10 years. A node needs it only to join, whereas a client is
-	// shut out at its end. Default 24 h.
+	// TTL is how long the token is good, for any number of uses: 1 s to 10 years. A node needs it only to join, whereas
+	// a client is shut out at its end. Default 24 h.
 	TTL time.Duration
-	// Node is for a worker: its Labels and Taints go into the row of each one that joins, as an operator's. Default: none.
+	// Node is for a worker: its Labels and Taints go into the row of each one that joins, as an operator's. Default:
+	// none.
 	Node *NodeInfo
 }
 
@@ -106,8 +111,9 @@ type Credential struct {
 	JoinedWith string
 }
 
-// Credentials say who may be in a cluster that has an authority of its own. The methods are safe for concurrent use, and return the
-// errors of the store. After a change, cluster.Node.WaitRevision waits until all nodes that are Up obey it.
+// Credentials say who may be in a cluster that has an authority of its own. The methods are safe for concurrent use,
+// and return the errors of the store. After a change, cluster.Node.WaitRevision waits until all nodes that are Up obey
+// it.
 type Credentials struct {
 	store table.Store
 	key   keyring.PrivateKey
@@ -126,8 +132,9 @@ var errNotFounded = errors.New("cluster: no node has joined yet")
 // CreateToken returns a new token. The cluster keeps only its public half, so it cannot be shown again.
 // Where the servers have cluster.Config.TLS there are tokens only for workers, and the first one makes the authority.
 //
-// Errors: joined *clusterparts.FieldErrors, [ErrNoAuthority]. For a worker also raftstore.ErrVersion while a server that is not Lost runs
-// a version without workers, and with TLS [ErrSecretLocked] while all servers that have the authority's key are down.
+// Errors: joined *clusterparts.FieldErrors, [ErrNoAuthority]. For a worker also raftstore.ErrVersion while a server
+// that is not Lost runs a version without workers, and with TLS [ErrSecretLocked] while all servers that have the
+// authority's key are down.
 func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token string, err error) {
 	if err := opts.validate(); err != nil {
 		return "", err
@@ -144,10 +151,20 @@ func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token
 			return ErrNoAuthority
 		}
 		if opts.Role == ClientRole && trust.ReadGrantsTx(tx).HasServer(opts.Name) {
-			return &clusterparts.FieldError{Object: "TokenOptions", Path: "Name", Reason: "is that of a node, whose permissions the client would have"}
+			return &clusterparts.FieldError{
+				Object: "TokenOptions",
+				Path:   "Name",
+				Reason: "is that of a node, whose permissions the client would have",
+			}
 		}
 		t, now := trust.NewToken(string(opts.Role), authority), time.Now().UTC()
-		g := trust.Grant{Role: t.Role, Name: opts.Name, Token: true, Created: now, Expires: now.Add(cmp.Or(opts.TTL, 24*time.Hour))}
+		g := trust.Grant{
+			Role:    t.Role,
+			Name:    opts.Name,
+			Token:   true,
+			Created: now,
+			Expires: now.Add(cmp.Or(opts.TTL, 24*time.Hour)),
+		}
 		token = t.Encode()
 		if opts.Role != WorkerRole {
 			trust.PutGrantTx(tx, t.ID(), g)
@@ -169,8 +186,8 @@ func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token
 	return token, nil
 }
 
-// prepareForTokenTx refuses a token that no server would accept. Beside TLS it makes an authority if no server has one, as at first or
-// after a restore without any key.
+// prepareForTokenTx refuses a token that no server would accept. Beside TLS it makes an authority if no server has one,
+// as at first or after a restore without any key.
 func (c *Credentials) prepareForTokenTx(tx *raftstore.Tx, role Role) error {
 	servers := schema.ReadServersTx(tx)
 	switch err := schema.CheckVersions(servers); {
@@ -181,7 +198,8 @@ func (c *Credentials) prepareForTokenTx(tx *raftstore.Tx, role Role) error {
 	case !schema.UseTLS(servers):
 		return nil
 	case role != WorkerRole:
-		return fmt.Errorf("%w; its servers have Config.TLS, so a %s needs a certificate, and only workers get tokens", ErrNoAuthority, role)
+		return fmt.Errorf("%w; its servers have Config.TLS, so a %s needs a certificate, and only workers get tokens",
+			ErrNoAuthority, role)
 	}
 	if len(trust.ReadAuthorityTx(tx).Holders(servers)) == 0 {
 		a, err := trust.NewAuthority(nil)
@@ -190,8 +208,13 @@ func (c *Credentials) prepareForTokenTx(tx *raftstore.Tx, role Role) error {
 		}
 		trust.PutAuthorityTx(tx, a, c.key, nil)
 	}
-	if !slices.ContainsFunc(trust.ReadAuthorityTx(tx).Holders(servers), func(s schema.ServerState) bool { return NodeState(s.State).HasLease() }) {
-		return fmt.Errorf("%w: no running server has that of the authority; start the others, or Forget them to get a new one", ErrSecretLocked)
+	if !slices.ContainsFunc(trust.ReadAuthorityTx(tx).Holders(servers), func(s schema.ServerState) bool {
+		return NodeState(s.State).HasLease()
+	}) {
+		return fmt.Errorf(
+			"%w: no running server has that of the authority; start the others, or Forget them to get a new one",
+			ErrSecretLocked,
+		)
 	}
 	return nil
 }
@@ -205,8 +228,8 @@ func TokenID(token string) string {
 	return t.ID()
 }
 
-// List returns all credentials, the oldest first. A token stays until 30 days after its end, and a node's key for good. That of a worker
-// goes when the worker has left, or is forgotten after its lease has ended.
+// List returns all credentials, the oldest first. A token stays until 30 days after its end, and a node's key for good.
+// That of a worker goes when the worker has left, or is forgotten after its lease has ended.
 func (c *Credentials) List(ctx context.Context) (all []Credential, err error) {
 	grants, err := c.readGrants(ctx, schema.WorkerTokens, schema.WorkerKeys, schema.Grants)
 	if err != nil {
@@ -215,7 +238,14 @@ func (c *Credentials) List(ctx context.Context) (all []Credential, err error) {
 	for _, id := range slices.Sorted(maps.Keys(grants)) {
 		g := grants[id]
 		all = append(all, Credential{
-			ID: id, Role: Role(g.Role), Name: g.Name, Token: g.Token, Created: g.Created, Expires: g.Expires, Revoked: g.Revoked, JoinedWith: g.JoinedWith,
+			ID:         id,
+			Role:       Role(g.Role),
+			Name:       g.Name,
+			Token:      g.Token,
+			Created:    g.Created,
+			Expires:    g.Expires,
+			Revoked:    g.Revoked,
+			JoinedWith: g.JoinedWith,
 		})
 	}
 	slices.SortStableFunc(all, func(a, b Credential) int { return a.Created.Compare(b.Created) })
@@ -243,16 +273,19 @@ func (c *Credentials) readGrants(ctx context.Context, prefixes ...string) (trust
 	return grants, nil
 }
 
-// Revoke refuses the credential with that ID for good, and ends the connections that were made with it. Nodes that have joined with a
-// token stay. With a worker's key go the Tunnel and VXLAN of its status, so a client must be allowed to write that node's row.
+// Revoke refuses the credential with that ID for good, and ends the connections that were made with it. Nodes that have
+// joined with a token stay. With a worker's key go the Tunnel and VXLAN of its status, so a client must be allowed to
+// write that node's row.
 //
-// Errors: [ErrUnknownCredential]; [ErrNodeInUse] for the key of a server that is not Down or Lost, since the majority may need it.
+// Errors: [ErrUnknownCredential]; [ErrNodeInUse] for the key of a server that is not Down or Lost, since the majority
+// may need it.
 func (c *Credentials) Revoke(ctx context.Context, id string) (raftstore.Revision, error) {
 	rev, err := c.revokeGrant(ctx, id)
 	if !errors.Is(err, ErrUnknownCredential) {
 		return rev, err
 	}
-	ofWorkers, err := c.readGrants(ctx, schema.WorkerTokens, schema.WorkerKeys) // in the transaction, each worker that joins would be a conflict
+	// In the transaction, each worker that joins would be a conflict.
+	ofWorkers, err := c.readGrants(ctx, schema.WorkerTokens, schema.WorkerKeys)
 	g, known := ofWorkers[id]
 	if !known {
 		return 0, cmp.Or(err, ErrUnknownCredential)
@@ -270,7 +303,9 @@ func (c *Credentials) revokeGrant(ctx context.Context, id string) (raftstore.Rev
 			return err
 		}
 		var node NodeInfo
-		if kv, _ := tx.Get(schema.Nodes + g.Name); json.Unmarshal(kv.Value, &node) == nil && node.Status.Credential == id && node.Status.State.HasLease() && !node.Status.Worker {
+		kv, _ := tx.Get(schema.Nodes + g.Name)
+		if json.Unmarshal(kv.Value, &node) == nil && node.Status.Credential == id && node.Status.State.HasLease() &&
+			!node.Status.Worker {
 			return fmt.Errorf("%w: %s is %s", ErrNodeInUse, g.Name, node.Status.State)
 		}
 		trust.RevokeTx(tx, trust.Grants{id: g})
@@ -278,8 +313,8 @@ func (c *Credentials) revokeGrant(ctx context.Context, id string) (raftstore.Rev
 	})
 }
 
-// RotateAuthority gives the cluster a new authority, and refuses from then on the certificates of the earlier ones. Nodes, clients and
-// tokens that are not revoked go on, also those that are away. Call it on a node.
+// RotateAuthority gives the cluster a new authority, and refuses from then on the certificates of the earlier ones.
+// Nodes, clients and tokens that are not revoked go on, also those that are away. Call it on a node.
 // Errors: [ErrNoAuthority]; [ErrSecretLocked] on a client, and on a node that has no key for Secrets.
 func (c *Credentials) RotateAuthority(ctx context.Context) (raftstore.Revision, error) {
 	return c.update(ctx, func(tx *raftstore.Tx) error {

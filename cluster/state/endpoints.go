@@ -22,36 +22,48 @@ const (
 	mirrorInfix = ".endpoints-"
 )
 
-// mirrorEndpoints stores Endpoints as written, and writes their slices in the same transaction. It needs Services and Slices.
+// mirrorEndpoints stores Endpoints as written, and writes their slices in the same transaction. It needs Services and
+// Slices.
 func (t *Tables) mirrorEndpoints(f tableFactory) kindRows {
 	services, mirrors, keyAt := t.Services, t.Slices, len("Endpoints/")
-	rows := newTable(f, workload.Prefix+"endpoints/", func(tx *raftstore.Tx, key string, _, object *json.RawMessage) error {
-		if object != nil {
-			return nil
-		}
-		return replaceMirrors(tx, mirrors, key[keyAt:], nil)
-	})
-	return kindRows{table: rows, asWritten: true, readsOthers: true, read: func(data json.RawMessage) (rowWrite, []string, error) {
-		all, unread, err := slicesFromEndpoints(data)
-		return func(tx *raftstore.Tx, key string) (ignored []string, err error) {
-			wanted := all
-			service, _ := services.GetTx(tx, key[keyAt:])        // it may come later; an error of the store also fails the transaction
-			if len(service.Value.Selector) > 0 && len(all) > 0 { // Kubernetes overwrites them, as those of an export
-				wanted, ignored = nil, []string{"subsets"}
+	rows := newTable(f, workload.Prefix+"endpoints/",
+		func(tx *raftstore.Tx, key string, _, object *json.RawMessage) error {
+			if object != nil {
+				return nil
 			}
-			if err := replaceMirrors(tx, mirrors, key[keyAt:], wanted); err != nil {
-				return nil, err
-			}
-			return ignored, rows.PutTx(tx, key, data)
-		}, unread, err
-	}}
+			return replaceMirrors(tx, mirrors, key[keyAt:], nil)
+		})
+	return kindRows{
+		table:       rows,
+		asWritten:   true,
+		readsOthers: true,
+		read: func(data json.RawMessage) (rowWrite, []string, error) {
+			all, unread, err := slicesFromEndpoints(data)
+			return func(tx *raftstore.Tx, key string) (ignored []string, err error) {
+				wanted := all
+				// It may come later; an error of the store also fails the transaction.
+				service, _ := services.GetTx(tx, key[keyAt:])
+				if len(service.Value.Selector) > 0 && len(all) > 0 {
+					// Kubernetes overwrites them, as those of an export.
+					wanted, ignored = nil, []string{"subsets"}
+				}
+				if err := replaceMirrors(tx, mirrors, key[keyAt:], wanted); err != nil {
+					return nil, err
+				}
+				return ignored, rows.PutTx(tx, key, data)
+			}, unread, err
+		},
+	}
 }
 
 // replaceMirrors leaves the service with a key no other slices from Endpoints than the wanted ones.
-func replaceMirrors(tx *raftstore.Tx, t *table.Table[clusterparts.EndpointSlice], key string, wanted []clusterparts.EndpointSlice) error {
+func replaceMirrors(
+	tx *raftstore.Tx, t *table.Table[clusterparts.EndpointSlice], key string, wanted []clusterparts.EndpointSlice,
+) error {
 	for _, kv := range slices.Collect(tx.Range(raftstore.Range{Prefix: t.Prefix() + key + mirrorInfix})) {
 		var old clusterparts.EndpointSlice
-		if json.Unmarshal(kv.Value, &old) != nil || old.ManagedBy != mirroredBy || old.Namespace+"/"+old.Service != key ||
+		if json.Unmarshal(kv.Value, &old) != nil || old.ManagedBy != mirroredBy ||
+			old.Namespace+"/"+old.Service != key ||
 			slices.ContainsFunc(wanted, func(s clusterparts.EndpointSlice) bool { return s.Name == old.Name }) {
 			continue
 		}
@@ -95,7 +107,8 @@ func slicesFromEndpoints(data json.RawMessage) (all []clusterparts.EndpointSlice
 	meta := &m.Metadata
 	errs, unread := decodeObject("Endpoints", data, &m, meta)
 	checkNames(errs, meta)
-	if len(errs.Faults) > 0 || meta.Labels["endpointslice.kubernetes.io/skip-mirror"] == "true" { // its author writes the slices too
+	if len(errs.Faults) > 0 || meta.Labels["endpointslice.kubernetes.io/skip-mirror"] == "true" {
+		// Its author writes the slices too.
 		return nil, unread, errs.Err()
 	}
 	for i, subset := range m.Subsets {
@@ -103,8 +116,13 @@ func slicesFromEndpoints(data json.RawMessage) (all []clusterparts.EndpointSlice
 		ports, byFamily := subset.read(errs, path)
 		for _, family := range []string{"ipv4", "ipv6"} {
 			s := clusterparts.EndpointSlice{
-				Namespace: cmp.Or(meta.Namespace, "default"), Name: fmt.Sprintf("%s%s%d-%s", meta.Name, mirrorInfix, i, family),
-				Service: meta.Name, ManagedBy: mirroredBy, IPv6: family == "ipv6", Ports: ports, Endpoints: byFamily[family == "ipv6"],
+				Namespace: cmp.Or(meta.Namespace, "default"),
+				Name:      fmt.Sprintf("%s%s%d-%s", meta.Name, mirrorInfix, i, family),
+				Service:   meta.Name,
+				ManagedBy: mirroredBy,
+				IPv6:      family == "ipv6",
+				Ports:     ports,
+				Endpoints: byFamily[family == "ipv6"],
 			}
 			if len(s.Endpoints) == 0 {
 				continue
@@ -121,12 +139,19 @@ func slicesFromEndpoints(data json.RawMessage) (all []clusterparts.EndpointSlice
 }
 
 // read returns the endpoints by whether they have IPv6.
-func (s endpointsSubset) read(errs *validation.FieldErrors, path string) (ports []clusterparts.EndpointPort, byFamily map[bool][]clusterparts.Endpoint) {
+func (s endpointsSubset) read(
+	errs *validation.FieldErrors, path string,
+) (ports []clusterparts.EndpointPort, byFamily map[bool][]clusterparts.Endpoint) {
 	for i, p := range s.Ports {
 		if p.Port < 1 || p.Port > 65535 {
 			errs.Addf(fmt.Sprintf("%s.ports[%d].port", path, i), "is %d; must be 1 to 65535", p.Port)
 		}
-		ports = append(ports, clusterparts.EndpointPort{Name: p.Name, Protocol: p.Protocol, Port: uint16(p.Port), AppProtocol: p.AppProtocol})
+		ports = append(ports, clusterparts.EndpointPort{
+			Name:        p.Name,
+			Protocol:    p.Protocol,
+			Port:        uint16(p.Port),
+			AppProtocol: p.AppProtocol,
+		})
 	}
 	byFamily = map[bool][]clusterparts.Endpoint{}
 	add := func(list string, addresses []endpointsAddress, ready bool) {

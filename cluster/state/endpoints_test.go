@@ -38,7 +38,8 @@ func TestEndpointsBecomeSlices(t *testing.T) {
 		unread := l.apply(head + `[
   {addresses: [{ip: 10.0.0.1, targetRef: {kind: Pod}}, {ip: "fd00::1"}], notReadyAddresses: [{ip: 10.0.0.2}], ports: [{name: a, port: 1}]},
   {addresses: [{ip: 10.0.0.3}], ports: [{name: b, port: 2, protocol: UDP}]}]}` + fmt.Sprintf(service, "")).Unread
-		l.expectSlices("as applied", own, "db a:1/TCP 10.0.0.1=true 10.0.0.2=false", "db a:1/TCP fd00::1=true", "db b:2/UDP 10.0.0.3=true")
+		l.expectSlices("as applied", own, "db a:1/TCP 10.0.0.1=true 10.0.0.2=false", "db a:1/TCP fd00::1=true",
+			"db b:2/UDP 10.0.0.3=true")
 		if len(unread) > 0 {
 			l.Errorf("unread: %q", unread)
 		}
@@ -57,8 +58,9 @@ func TestEndpointsBecomeSlices(t *testing.T) {
 		l.expectSlices("with a selector", own)
 
 		for path, subset := range map[string]string{
-			"subsets[0].addresses[0].ip": "addresses: [{ip: db.example}]", "subsets[0].ports[0].port": "ports: [{port: 65616}]",
-			"subsets[0]": "addresses: [{ip: 10.0.0.1, hostname: A_}]",
+			"subsets[0].addresses[0].ip": "addresses: [{ip: db.example}]",
+			"subsets[0].ports[0].port":   "ports: [{port: 65616}]",
+			"subsets[0]":                 "addresses: [{ip: 10.0.0.1, hostname: A_}]",
 		} {
 			_, _, err := l.Apply(l.ctx, []byte(head+"[{"+subset+"}]}"))
 			l.expectRefused(err, path)

@@ -20,7 +20,8 @@ func ExampleTables_Apply() {
 	defer store.Close()
 	tables := state.NewTables(state.Config{Store: store, Network: state.PodNetwork{Mode: state.Loopback}})
 
-	_, applied, err := tables.Apply(ctx, []byte(`{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 80}], later: true}}`))
+	_, applied, err := tables.Apply(ctx,
+		[]byte(`{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 80}], later: true}}`))
 	fmt.Println(applied[0].Key, applied[0].Unread, err)
 
 	services, _ := tables.Kind("Service")

@@ -14,12 +14,13 @@ var ErrNotRunning = schema.ErrNotRunning
 type ExecOptions struct {
 	// Container is where it runs. Default: the main one.
 	Container string
-	// Command is the program with its arguments, at most 512 KiB; nothing in it is expanded. Without one, Exec attaches to the
-	// container's own process.
+	// Command is the program with its arguments, at most 512 KiB; nothing in it is expanded. Without one, Exec attaches
+	// to the container's own process.
 	Command []string
 	// Stdin is read until it ends or Exec returns; one Read may outlast that. Default: no input.
 	Stdin io.Reader
-	// Stdout and Stderr are written by one goroutine at a time, and not after Exec has returned. Default: the output is dropped.
+	// Stdout and Stderr are written by one goroutine at a time, and not after Exec has returned. Default: the output is
+	// dropped.
 	Stdout, Stderr io.Writer
 	// TTY runs the command in a terminal, whose output all goes to Stdout. Resize has its sizes, and may be nil.
 	TTY    bool

@@ -18,8 +18,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// Kind is a kind of Kubernetes object that the tables take. Get one from [Tables.Kind] or [Tables.Kinds]. Its methods are safe for
-// concurrent use.
+// Kind is a kind of Kubernetes object that the tables take. Get one from [Tables.Kind] or [Tables.Kinds]. Its methods
+// are safe for concurrent use.
 type Kind struct {
 	Name       string // as in a manifest: "Service"
 	APIVersion string // the preferred one: "v1"
@@ -31,8 +31,8 @@ type Kind struct {
 	rows  kindRows
 }
 
-// openKinds is the table of kinds. An entry is all that Apply, Delete and reading back need, and opens its table if this
-// package has the field.
+// openKinds is the table of kinds. An entry is all that Apply, Delete and reading back need, and opens its table if
+// this package has the field.
 func (t *Tables) openKinds(f tableFactory) []Kind {
 	const namespaced, global = true, false
 	workloads, pods := storeAsWritten(t.Manifests, workload.UnreadFields), derivePods(t.Pods)
@@ -51,26 +51,39 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 
 		f.newKind("v1", "Pod", namespaced, pods),
 		f.newKind("v1", "PersistentVolumeClaim", namespaced, deriveInPart(t.Claims, workload.ClaimFromManifest)),
-		f.newKind("v1", "PersistentVolume", global, deriveInPart(t.PersistentVolumes, workload.PersistentVolumeFromManifest)),
-		f.newKind("storage.k8s.io/v1", "StorageClass", global, deriveInPart(t.StorageClasses, workload.StorageClassFromManifest)),
-		f.newKind("policy/v1", "PodDisruptionBudget", namespaced, derive(dropObjects(t.Budgets), workload.BudgetFromManifest)),
+		f.newKind("v1", "PersistentVolume", global,
+			deriveInPart(t.PersistentVolumes, workload.PersistentVolumeFromManifest)),
+		f.newKind("storage.k8s.io/v1", "StorageClass", global,
+			deriveInPart(t.StorageClasses, workload.StorageClassFromManifest)),
+		f.newKind("policy/v1", "PodDisruptionBudget", namespaced,
+			derive(dropObjects(t.Budgets), workload.BudgetFromManifest)),
 
 		f.newKind("v1", "ConfigMap", namespaced, f.deriveConfigMaps(&t.ConfigMaps)),
 		f.newKind("v1", "Secret", namespaced, secrets),
 
 		f.newKind("v1", "Service", namespaced, f.deriveServices(&t.Services)),
-		f.newKind("discovery.k8s.io/v1", "EndpointSlice", namespaced, deriveInto(f, &t.Slices, "slices/", decodeKnown[clusterparts.EndpointSlice],
-			admitValid("EndpointSlice", func(s *clusterparts.EndpointSlice) (*string, *string) { return &s.Namespace, &s.Name }))),
+		f.newKind("discovery.k8s.io/v1", "EndpointSlice", namespaced,
+			deriveInto(f, &t.Slices, "slices/", decodeKnown[clusterparts.EndpointSlice],
+				admitValid("EndpointSlice", func(s *clusterparts.EndpointSlice) (*string, *string) {
+					return &s.Namespace, &s.Name
+				}))),
 		f.newKind("v1", "Endpoints", namespaced, t.mirrorEndpoints(f)),
-		f.newKind("v1", "Namespace", global, deriveInto(f, &t.Namespaces, "namespaces/", decodeKnown[clusterparts.Namespace],
-			admitValid("Namespace", func(n *clusterparts.Namespace) (*string, *string) { return nil, &n.Name }))),
+		f.newKind("v1", "Namespace", global,
+			deriveInto(f, &t.Namespaces, "namespaces/", decodeKnown[clusterparts.Namespace],
+				admitValid("Namespace", func(n *clusterparts.Namespace) (*string, *string) { return nil, &n.Name }))),
 
 		// A policy without one of its fields could allow what its author forbids.
-		f.newKind("networking.k8s.io/v1", "NetworkPolicy", namespaced, deriveInto(f, &t.Policies, "policies/", decodeStrictly[netpolicy.NetworkPolicy],
-			admitPolicy(f, "NetworkPolicy", func(p *netpolicy.NetworkPolicy) (*string, *string) { return &p.Namespace, &p.Name }))),
-		f.newKind("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy", global, deriveInto(f, &t.ClusterPolicies, "clusterpolicies/",
-			decodeStrictly[netpolicy.ClusterPolicy],
-			admitPolicy(f, "ClusterPolicy", func(p *netpolicy.ClusterPolicy) (*string, *string) { return nil, &p.Name }))),
+		f.newKind("networking.k8s.io/v1", "NetworkPolicy", namespaced,
+			deriveInto(f, &t.Policies, "policies/", decodeStrictly[netpolicy.NetworkPolicy],
+				admitPolicy(f, "NetworkPolicy", func(p *netpolicy.NetworkPolicy) (*string, *string) {
+					return &p.Namespace, &p.Name
+				}))),
+		f.newKind("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy", global,
+			deriveInto(f, &t.ClusterPolicies, "clusterpolicies/",
+				decodeStrictly[netpolicy.ClusterPolicy],
+				admitPolicy(f, "ClusterPolicy", func(p *netpolicy.ClusterPolicy) (*string, *string) {
+					return nil, &p.Name
+				}))),
 	}, openAccessKinds(f), openAdmissionKinds(f), t.openRouteKinds(f))
 }
 
@@ -95,13 +108,19 @@ func (t *Tables) Kind(name string) (Kind, error) {
 		}
 	}
 	slices.Sort(names)
-	return Kind{}, &clusterparts.FieldError{Object: "Manifest", Path: "kind", Reason: fmt.Sprintf("is %q; must be one of %v", name, names)}
+	return Kind{}, &clusterparts.FieldError{
+		Object: "Manifest",
+		Path:   "kind",
+		Reason: fmt.Sprintf("is %q; must be one of %v", name, names),
+	}
 }
 
-// kindRows is how the objects of a kind become rows. It has no type parameter, so that an importer instantiates nothing for it.
+// kindRows is how the objects of a kind become rows. It has no type parameter, so that an importer instantiates nothing
+// for it.
 type kindRows struct {
 	table rowTable
-	// asWritten means that the row is the object, under kind/namespace/name. Otherwise the object is kept beside its row.
+	// asWritten means that the row is the object, under kind/namespace/name. Otherwise the object is kept beside its
+	// row.
 	asWritten bool
 	// readsOthers means that the write depends on rows of other kinds, so Apply makes it after theirs.
 	readsOthers bool
@@ -129,7 +148,14 @@ type tableOf[T any] interface {
 }
 
 func (f tableFactory) newKind(apiVersion, name string, namespaced bool, rows kindRows) Kind {
-	k := Kind{Name: name, APIVersion: apiVersion, Namespaced: namespaced, Prefix: rows.table.Prefix(), store: f.store, rows: rows}
+	k := Kind{
+		Name:       name,
+		APIVersion: apiVersion,
+		Namespaced: namespaced,
+		Prefix:     rows.table.Prefix(),
+		store:      f.store,
+		rows:       rows,
+	}
 	if rows.asWritten {
 		k.Prefix += name + "/"
 	}
@@ -181,7 +207,11 @@ func copyChangedFields(into, before, after reflect.Value) {
 }
 
 // deriveInto is derive for a new table, which it stores in field.
-func deriveInto[T any](f tableFactory, field **table.Table[T], prefix string, convert func(json.RawMessage) (T, []string, error),
+func deriveInto[T any](
+	f tableFactory,
+	field **table.Table[T],
+	prefix string,
+	convert func(json.RawMessage) (T, []string, error),
 	admit func(tx *raftstore.Tx, key string, old, v *T) error,
 ) kindRows {
 	*field = dropObjects(newTable(f, workload.Prefix+prefix, admit))
@@ -209,7 +239,8 @@ func (f tableFactory) narrowUnread(tx *raftstore.Tx, data json.RawMessage, unrea
 	return unread
 }
 
-// deriveServices opens the table of services. The cluster IPs of a service that another cluster has exported were that cluster's choice.
+// deriveServices opens the table of services. The cluster IPs of a service that another cluster has exported were that
+// cluster's choice.
 func (f tableFactory) deriveServices(field **table.Table[clusterparts.Service]) kindRows {
 	t := dropObjects(newTable(f, workload.Prefix+"services/", f.admitService))
 	*field = t
@@ -232,7 +263,8 @@ func (f tableFactory) deriveServices(field **table.Table[clusterparts.Service]) 
 	}}
 }
 
-// deriveConfigMaps opens the table of ConfigMaps. Manifests go through a second one, since with a Codec, Update would drop unknown members.
+// deriveConfigMaps opens the table of ConfigMaps. Manifests go through a second one, since with a Codec, Update would
+// drop unknown members.
 func (f tableFactory) deriveConfigMaps(field **table.Table[ConfigMap]) kindRows {
 	open := func() *table.Table[ConfigMap] {
 		return dropObjects(newTable(f, workload.Prefix+"config/maps/", admitConfigMap))
@@ -244,7 +276,9 @@ func (f tableFactory) deriveConfigMaps(field **table.Table[ConfigMap]) kindRows 
 }
 
 // decodeStrictly refuses all unknown fields.
-func decodeStrictly[T any](data json.RawMessage) (value T, unread []string, err error) { //nolint:unparam // the form of a conversion
+func decodeStrictly[T any](
+	data json.RawMessage,
+) (value T, unread []string, err error) { //nolint:unparam // the form of a conversion
 	err = json.Unmarshal(data, &value)
 	return value, nil, err
 }
@@ -264,7 +298,9 @@ func decodeKnownFields(data []byte, into any) (unread []string, err error) {
 	var all validation.FieldErrors
 	all.AddErrors("", err)
 	refused := validation.FieldErrors{Object: first.Object}
-	refused.Faults = slices.DeleteFunc(slices.Clone(all.Faults), func(f manifest.Fault) bool { return f.IsUnknown() && !f.IsNearMiss() })
+	refused.Faults = slices.DeleteFunc(slices.Clone(all.Faults), func(f manifest.Fault) bool {
+		return f.IsUnknown() && !f.IsNearMiss()
+	})
 	if len(refused.Faults) > 0 {
 		return nil, refused.Err()
 	}

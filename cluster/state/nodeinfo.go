@@ -14,14 +14,15 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// NodeInfo is a row of [Tables.Nodes]. The fields outside Status are an operator's, and survive the node's restarts. They may be
-// put before the node first joins.
+// NodeInfo is a row of [Tables.Nodes]. The fields outside Status are an operator's, and survive the node's restarts.
+// They may be put before the node first joins.
 type NodeInfo struct {
-	Name     string              `json:"name"`
-	Labels   clusterparts.Labels `json:"labels,omitempty"`   // besides the node's own, and before them
-	Taints   []scheduler.Taint   `json:"taints,omitempty"`   // besides the node's own
-	Cordoned bool                `json:"cordoned,omitempty"` // it gets no new pods, except those of DaemonSets and those with StayOnNode
-	Draining bool                `json:"draining,omitempty"` // as Cordoned, and its pods move away within their budgets
+	Name   string              `json:"name"`
+	Labels clusterparts.Labels `json:"labels,omitempty"` // besides the node's own, and before them
+	Taints []scheduler.Taint   `json:"taints,omitempty"` // besides the node's own
+	// It gets no new pods, except those of DaemonSets and those with StayOnNode.
+	Cordoned bool `json:"cordoned,omitempty"`
+	Draining bool `json:"draining,omitempty"` // as Cordoned, and its pods move away within their budgets
 	// Resources are offered besides the node's own, and before them, in the units of workload.Pod.Requests.
 	Resources map[string]int64 `json:"resources,omitempty"`
 
@@ -50,13 +51,15 @@ type NodeStatus struct {
 	Since   time.Time `json:"since,omitzero"`
 	Joined  time.Time `json:"joined,omitzero"`   // for the first time
 	Message string    `json:"message,omitempty"` // what holds up its drain or the eviction of its pods
-	Braked  bool      `json:"braked,omitempty"`  // it is Down, but keeps its pods because most nodes are, or for a worker most of its zone
-	// Replaced means that it is Down, and that a node with another directory waits for its name. Its pods are evicted even if most
-	// nodes are down.
+	// It is Down, but keeps its pods because most nodes are, or for a worker most of its zone.
+	Braked bool `json:"braked,omitempty"`
+	// Replaced means that it is Down, and that a node with another directory waits for its name. Its pods are evicted
+	// even if most nodes are down.
 	Replaced bool `json:"replaced,omitempty"`
 
-	ID       string         `json:"id,omitempty"`      // of its store's directory
-	Cluster  string         `json:"cluster,omitempty"` // the ID of that store's cluster, which a restore or a recovery changes
+	ID string `json:"id,omitempty"` // of its store's directory
+	// The ID of that store's cluster, which a restore or a recovery changes.
+	Cluster  string         `json:"cluster,omitempty"`
 	Session  uint64         `json:"session,omitempty"` // counts its leases
 	Failover time.Duration  `json:"failover,omitempty"`
 	Addr     netip.AddrPort `json:"addr,omitzero"`      // Node.Addr
@@ -75,19 +78,26 @@ type NodeStatus struct {
 
 // The troubles that a node finds in itself.
 const (
-	DiskPressure        = "DiskPressure"        // among its Conditions: the disk of its directory is nearly full
-	MemoryPressure      = "MemoryPressure"      // among its Conditions: its memory is nearly used up
-	CertificateExpiring = "CertificateExpiring" // among its Warnings: less than a tenth of the life is left, and less than 30 days
-	CertificateInvalid  = "CertificateInvalid"  // among its Warnings: it has expired, or is not valid yet
-	Unauthenticated     = "Unauthenticated"     // among its Warnings: it listens beyond loopback, with neither a token nor TLS
-	ServicesUnserved    = "ServicesUnserved"    // among its Warnings: its proxy does not serve a service, as when another program has the port
-	PodsUnreachable     = "PodsUnreachable"     // among its Warnings: its packets do not get to the pods of a node that is up
-	HostMisconfigured   = "HostMisconfigured"   // among its Warnings: a firewall or a setting of its machine is in the pods' way
-	LabelsRefused       = "LabelsRefused"       // among a worker's Warnings: it has given itself protected labels, which its row lacks
-	ShareUnsaved        = "ShareUnsaved"        // among a worker's Warnings: its share is not written to its disk
+	DiskPressure   = "DiskPressure"   // among its Conditions: the disk of its directory is nearly full
+	MemoryPressure = "MemoryPressure" // among its Conditions: its memory is nearly used up
+	// Among its Warnings: less than a tenth of the life is left, and less than 30 days.
+	CertificateExpiring = "CertificateExpiring"
+	CertificateInvalid  = "CertificateInvalid" // among its Warnings: it has expired, or is not valid yet
+	// Among its Warnings: it listens beyond loopback, with neither a token nor TLS.
+	Unauthenticated = "Unauthenticated"
+	// Among its Warnings: its proxy does not serve a service, as when another program has the port.
+	ServicesUnserved = "ServicesUnserved"
+	// Among its Warnings: its packets do not get to the pods of a node that is up.
+	PodsUnreachable = "PodsUnreachable"
+	// Among its Warnings: a firewall or a setting of its machine is in the pods' way.
+	HostMisconfigured = "HostMisconfigured"
+	// Among a worker's Warnings: it has given itself protected labels, which its row lacks.
+	LabelsRefused = "LabelsRefused"
+	ShareUnsaved  = "ShareUnsaved" // among a worker's Warnings: its share is not written to its disk
 )
 
-// NodeAttributes come from a node's Config, then from its membership.Attributes, and from the troubles that it finds in itself.
+// NodeAttributes come from a node's Config, then from its membership.Attributes, and from the troubles that it finds in
+// itself.
 type NodeAttributes struct {
 	Addrs     []netip.Addr        `json:"addrs,omitempty"` // of its machine, at most one per family
 	Labels    clusterparts.Labels `json:"labels,omitempty"`
@@ -100,7 +110,8 @@ type NodeAttributes struct {
 	Warnings map[string]string `json:"warnings,omitempty"`
 	Cordoned bool              `json:"cordoned,omitempty"`
 	Draining bool              `json:"draining,omitempty"`
-	// Tunnel is what an addon that carries the packets of pods tells all other nodes, such as its public key: at most 512 bytes.
+	// Tunnel is what an addon that carries the packets of pods tells all other nodes, such as its public key: at most
+	// 512 bytes.
 	Tunnel string `json:"tunnel,omitempty"`
 }
 
@@ -119,7 +130,8 @@ func (i NodeInfo) AllLabels() clusterparts.Labels {
 	return labels
 }
 
-// ForScheduler returns the node as package scheduler sees it. One that is not Up has a NoSchedule taint, as in Kubernetes.
+// ForScheduler returns the node as package scheduler sees it. One that is not Up has a NoSchedule taint, as in
+// Kubernetes.
 func (i NodeInfo) ForScheduler() scheduler.Node {
 	n := scheduler.Node{
 		Name: i.Name, Labels: i.AllLabels(), Allocatable: i.Status.Resources,
@@ -150,7 +162,8 @@ func conditionTaintKey(condition string) string {
 	key.WriteString("node.kubernetes.io/")
 	letters := []rune(condition)
 	for i, c := range letters {
-		if i > 0 && unicode.IsUpper(c) && (unicode.IsLower(letters[i-1]) || i+1 < len(letters) && unicode.IsLower(letters[i+1])) {
+		if i > 0 && unicode.IsUpper(c) &&
+			(unicode.IsLower(letters[i-1]) || i+1 < len(letters) && unicode.IsLower(letters[i+1])) {
 			key.WriteByte('-')
 		}
 		key.WriteRune(unicode.ToLower(c))

@@ -20,11 +20,12 @@ import (
 // Object is a row of a [Kind], with the manifest that it was made from.
 type Object struct {
 	Namespace, Name string // Namespace is empty for a kind that has none
-	// Written is the object as it was applied, as JSON and with all unknown fields. It is nil if the row was put from Go or by a
-	// release that kept no objects, or has been changed in one of these ways since. A change of its status does not count. That of a
-	// Secret has neither its values nor unknown fields.
+	// Written is the object as it was applied, as JSON and with all unknown fields. It is nil if the row was put from
+	// Go or by a release that kept no objects, or has been changed in one of these ways since. A change of its status
+	// does not count. That of a Secret has neither its values nor unknown fields.
 	Written json.RawMessage
-	// Row is what the cluster follows, with the addresses that it has allocated. For a row of Tables.Manifests it is Written.
+	// Row is what the cluster follows, with the addresses that it has allocated. For a row of Tables.Manifests it is
+	// Written.
 	Row raftstore.KV
 }
 
@@ -74,8 +75,8 @@ func (k Kind) GetFrom(get func(key string) (raftstore.KV, bool), namespace, name
 	return k.newObject(row, unpackObject(row, kept)), true
 }
 
-// List returns the objects of a namespace or, with "", of all, sorted by key, and the revision that they were read at. Errors:
-// those of the store.
+// List returns the objects of a namespace or, with "", of all, sorted by key, and the revision that they were read at.
+// Errors: those of the store.
 func (k Kind) List(ctx context.Context, namespace string) (all []Object, at raftstore.Revision, err error) {
 	if err := k.check(); err != nil {
 		return nil, 0, err
@@ -101,22 +102,28 @@ func (k Kind) List(ctx context.Context, namespace string) (all []Object, at raft
 	return all, at, nil
 }
 
-// PutTx is [Tables.Apply] for one object in JSON, in a transaction. It returns the paths of the fields that take no effect.
-// Errors: a *clusterparts.FieldError for each invalid field, joined, and those of the table's Put.
+// PutTx is [Tables.Apply] for one object in JSON, in a transaction. It returns the paths of the fields that take no
+// effect. Errors: a *clusterparts.FieldError for each invalid field, joined, and those of the table's Put.
 func (k Kind) PutTx(tx *raftstore.Tx, object json.RawMessage) (unread []string, err error) {
 	return k.ChangeTx(tx, nil, object)
 }
 
-// ChangeTx is PutTx for an object that was read as before, and then edited. A claim, a volume or a storage class keeps each field of
-// its row in which the two do not differ, and so what only Go can say, such as Claim.Shared. before may be nil.
+// ChangeTx is PutTx for an object that was read as before, and then edited. A claim, a volume or a storage class keeps
+// each field of its row in which the two do not differ, and so what only Go can say, such as Claim.Shared. before may
+// be nil.
 func (k Kind) ChangeTx(tx *raftstore.Tx, before, object json.RawMessage) (unread []string, err error) {
 	if before != nil && k.rows.readChange != nil {
-		k.rows.read = func(after json.RawMessage) (rowWrite, []string, error) { return k.rows.readChange(before, after) }
+		k.rows.read = func(after json.RawMessage) (rowWrite, []string, error) {
+			return k.rows.readChange(before, after)
+		}
 	}
 	if err := k.check(); err != nil {
 		return nil, err
 	}
-	o, err := identifyObject(manifest.Object{TypeMeta: manifest.TypeMeta{APIVersion: k.APIVersion, Kind: k.Name}, Data: object}, k)
+	o, err := identifyObject(manifest.Object{
+		TypeMeta: manifest.TypeMeta{APIVersion: k.APIVersion, Kind: k.Name},
+		Data:     object,
+	}, k)
 	if err == nil {
 		err = o.preparePut()
 	}
@@ -176,8 +183,8 @@ type keptObject struct {
 	Object json.RawMessage `json:"object"`
 }
 
-// hashRow leaves out the status, which the cluster writes, and the order of members, which depends on who last wrote the status.
-// Stored objects carry the result, so it must never change.
+// hashRow leaves out the status, which the cluster writes, and the order of members, which depends on who last wrote
+// the status. Stored objects carry the result, so it must never change.
 func hashRow(row []byte) string {
 	var members map[string]any
 	d := json.NewDecoder(bytes.NewReader(row))
@@ -203,16 +210,19 @@ func keepObject(tx *raftstore.Tx, rowKey string, object json.RawMessage) error {
 	return err
 }
 
-// htmlEscapes undoes what makes XML and scripts up to six times as long in JSON. Its first pair steps over an escaped backslash.
+// htmlEscapes undoes what makes XML and scripts up to six times as long in JSON. Its first pair steps over an escaped
+// backslash.
 var htmlEscapes = strings.NewReplacer(`\\`, `\\`, `\u003c`, "<", `\u003e`, ">", `\u0026`, "&")
 
-// encodeCompactly is json.Marshal without escapes for HTML. Unlike an Encoder, it also removes those within a json.RawMessage.
+// encodeCompactly is json.Marshal without escapes for HTML. Unlike an Encoder, it also removes those within a
+// json.RawMessage.
 func encodeCompactly(v any) ([]byte, error) {
 	data, err := json.Marshal(v)
 	return []byte(htmlEscapes.Replace(string(data))), err
 }
 
-// unpackObject returns nil unless the kept object is that of the row as it is. Whoever writes the row need not know of objects.
+// unpackObject returns nil unless the kept object is that of the row as it is. Whoever writes the row need not know of
+// objects.
 func unpackObject(row, kept raftstore.KV) json.RawMessage {
 	var o keptObject
 	ofEarlierRow := kept.Mod != 0 && kept.Mod < row.Create // a transaction's own writes have no revision
@@ -234,8 +244,8 @@ func readRowAndObject(tx *raftstore.Tx, rowKey string) (row raftstore.KV, writte
 	return row, unpackObject(row, kept), err
 }
 
-// dropObjects makes a table delete each row's object with the row. Pods and Claims do that themselves, since their rows outlast
-// Delete.
+// dropObjects makes a table delete each row's object with the row. Pods and Claims do that themselves, since their rows
+// outlast Delete.
 func dropObjects[T any](t *table.Table[T]) *table.Table[T] {
 	admit := t.Admit
 	t.Admit = func(tx *raftstore.Tx, key string, old, v *T) error {

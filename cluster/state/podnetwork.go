@@ -14,15 +14,16 @@ import (
 type NetworkMode string
 
 const (
-	// Loopback gives each pod an address of the loopback network. It needs no privileges, and all nodes must be on one machine.
-	// Policy is checked for connections to a service's address and for those through Running.Network; a process can get around it.
+	// Loopback gives each pod an address of the loopback network. It needs no privileges, and all nodes must be on one
+	// machine. Policy is checked for connections to a service's address and for those through Running.Network; a
+	// process can get around it.
 	Loopback NetworkMode = "Loopback"
-	// SharedAddress runs pods at their node's address, with a port of the node for each of their ports. It needs no privileges
-	// and works across machines. Policy cannot tell such pods apart, so policies are refused.
+	// SharedAddress runs pods at their node's address, with a port of the node for each of their ports. It needs no
+	// privileges and works across machines. Policy cannot tell such pods apart, so policies are refused.
 	SharedAddress NetworkMode = "SharedAddress"
-	// Namespaces gives each pod a network namespace with addresses of its own, and routes them between the nodes without NAT.
-	// Services and policy are nftables rules. It needs Linux and root, and either nodes that share a link, or PodNetwork.VXLAN, or a
-	// network that routes each node's prefixes to it.
+	// Namespaces gives each pod a network namespace with addresses of its own, and routes them between the nodes
+	// without NAT. Services and policy are nftables rules. It needs Linux and root, and either nodes that share a link,
+	// or PodNetwork.VXLAN, or a network that routes each node's prefixes to it.
 	Namespaces NetworkMode = "Namespaces"
 )
 
@@ -36,52 +37,56 @@ const (
 	VXLANAlways VXLANMode = "Always"
 )
 
-// VXLAN carries the packets of pods between the nodes' own addresses, without encryption. Two nodes use it if both have it with the
-// same Port, so it can be turned on one node at a time.
+// VXLAN carries the packets of pods between the nodes' own addresses, without encryption. Two nodes use it if both have
+// it with the same Port, so it can be turned on one node at a time.
 type VXLAN struct {
 	// Mode defaults to none.
 	Mode VXLANMode `json:"mode,omitempty"`
-	// Port is for UDP, on all addresses of the machine. Only the nodes are let in, and pods cannot use that port outside the pod
-	// network, also not as a host port. Default 4789.
+	// Port is for UDP, on all addresses of the machine. Only the nodes are let in, and pods cannot use that port
+	// outside the pod network, also not as a host port. Default 4789.
 	Port uint16 `json:"port,omitempty"`
 }
 
-// PodNetwork describes the addresses of pods and services. Use the same on all nodes, except for MTU, DNS, NetNS and Network.
+// PodNetwork describes the addresses of pods and services. Use the same on all nodes, except for MTU, DNS, NetNS and
+// Network.
 type PodNetwork struct {
 	// Mode has the default that cluster.Config.PodNetwork describes.
 	Mode NetworkMode
-	// Pods are the ranges that nodes take their pods' addresses from, at most one per family; the first is the primary one.
-	// Default: 127.64.0.0/12 for Loopback, 10.244.0.0/16 for Namespaces. SharedAddress has none.
+	// Pods are the ranges that nodes take their pods' addresses from, at most one per family; the first is the primary
+	// one. Default: 127.64.0.0/12 for Loopback, 10.244.0.0/16 for Namespaces. SharedAddress has none.
 	Pods []netip.Prefix
-	// Services are the ranges of the services' virtual IPs, at most one per family. Default: for Namespaces 10.96.0.0/16 and
-	// fd00:10:96::/112, in the families of Pods; otherwise 127.96.0.0/16, where each machine serves them to its own programs.
+	// Services are the ranges of the services' virtual IPs, at most one per family. Default: for Namespaces
+	// 10.96.0.0/16 and fd00:10:96::/112, in the families of Pods; otherwise 127.96.0.0/16, where each machine serves
+	// them to its own programs.
 	Services []netip.Prefix
-	// NodeBits is the size of each node's share of Pods, in bits of the address: 3 to 16, and never changed. Default 8, which is a
-	// /24 or a /120, and 253 pods a node.
+	// NodeBits is the size of each node's share of Pods, in bits of the address: 3 to 16, and never changed. Default 8,
+	// which is a /24 or a /120, and 253 pods a node.
 	NodeBits int
 	// Ports are the first and the last port that SharedAddress gives to pods. Default 20000 to 29999.
 	Ports [2]uint16
-	// Masquerade lets pods in Namespaces reach addresses outside the cluster under their node's address. Default: their packets
-	// leave with their own address.
+	// Masquerade lets pods in Namespaces reach addresses outside the cluster under their node's address. Default: their
+	// packets leave with their own address.
 	Masquerade bool
 	// VXLAN lets Namespaces span networks that do not route the pods' addresses. Default: none.
 	VXLAN VXLAN
-	// MTU is the size in bytes of the largest packet that the network between the nodes carries, for Namespaces: 1,280 to 65,535. New
-	// pods get that, less 50 or, on a machine with IPv6, 70 for VXLAN. Default: that of the link with the node's address.
+	// MTU is the size in bytes of the largest packet that the network between the nodes carries, for Namespaces: 1,280
+	// to 65,535. New pods get that, less 50 or, on a machine with IPv6, 70 for VXLAN. Default: that of the link with
+	// the node's address.
 	MTU int
-	// DNS lets pods resolve the cluster's names in Loopback and SharedAddress, as they always do in Namespaces. The node answers
-	// them at port 53 of an address in 127.53.0.0/16, and asks the machine's resolvers for other names. It needs Linux and root.
-	// While the node's program is down, its pods resolve no name. Default: pods use the machine's resolver.
+	// DNS lets pods resolve the cluster's names in Loopback and SharedAddress, as they always do in Namespaces. The
+	// node answers them at port 53 of an address in 127.53.0.0/16, and asks the machine's resolvers for other names. It
+	// needs Linux and root. While the node's program is down, its pods resolve no name. Default: pods use the machine's
+	// resolver.
 	DNS bool
-	// NetNS is the path of the network namespace that stands for the machine in Namespaces mode. Config.Network must listen in
-	// it. Default: the process's own.
+	// NetNS is the path of the network namespace that stands for the machine in Namespaces mode. Config.Network must
+	// listen in it. Default: the process's own.
 	NetNS string
 	// Network is where pods, probes, DNS and the proxy listen and dial. Default: Config.Network.
 	Network clusterparts.Network
 }
 
-// Complete returns p with the defaults of its Mode, which is required here. It leaves Network as it is. The error joins a
-// *clusterparts.FieldError for each invalid field.
+// Complete returns p with the defaults of its Mode, which is required here. It leaves Network as it is. The error joins
+// a *clusterparts.FieldError for each invalid field.
 func (p PodNetwork) Complete() (PodNetwork, error) {
 	errs := validation.FieldErrors{Object: "PodNetwork"}
 	p.defaultAndValidate(&errs)
@@ -146,7 +151,9 @@ func (p *PodNetwork) defaultAndValidate(errs *validation.FieldErrors) {
 	checkRanges(errs, "Pods", p.Pods, p.NodeBits, p.Services)
 }
 
-func checkRanges(errs *validation.FieldErrors, field string, ranges []netip.Prefix, minHostBits int, others []netip.Prefix) {
+func checkRanges(
+	errs *validation.FieldErrors, field string, ranges []netip.Prefix, minHostBits int, others []netip.Prefix,
+) {
 	for i, r := range ranges {
 		switch path := fmt.Sprintf("%s[%d]", field, i); {
 		case !r.IsValid() || r != r.Masked() || r.Addr().Is4In6():

@@ -19,8 +19,9 @@ import (
 
 const routeObjectPrefix = workload.Prefix + "routeobjects/"
 
-// RouteObject is an Ingress, an IngressClass or an object of the Gateway API, without the fields that take no effect. Put checks the
-// names and types of its fields, and the values of an Ingress. The gateways check the rest, and say in Status what they refuse.
+// RouteObject is an Ingress, an IngressClass or an object of the Gateway API, without the fields that take no effect.
+// Put checks the names and types of its fields, and the values of an Ingress. The gateways check the rest, and say in
+// Status what they refuse.
 type RouteObject struct {
 	// Kind, Namespace and Name may be left empty.
 	Kind      string `json:"kind"`
@@ -49,9 +50,10 @@ func (o RouteObject) Key() string {
 func (t *Tables) openRouteKinds(f tableFactory) (kinds []Kind) {
 	t.RouteObjects = dropObjects(newTable(f, routeObjectPrefix, admitRouteObject))
 	for _, name := range slices.Sorted(maps.Keys(routeKinds)) {
-		rows := dropObjects(newTable(f, routeObjectPrefix+name+"/", func(tx *raftstore.Tx, key string, old, o *RouteObject) error {
-			return admitRouteObject(tx, name+"/"+key, old, o)
-		}))
+		rows := dropObjects(newTable(f, routeObjectPrefix+name+"/",
+			func(tx *raftstore.Tx, key string, old, o *RouteObject) error {
+				return admitRouteObject(tx, name+"/"+key, old, o)
+			}))
 		k := routeKinds[name]
 		kinds = append(kinds, f.newKind(k.apiVersions()[0], name, !k.global, derive(rows, readRouteObject)))
 	}
@@ -129,13 +131,22 @@ func readRouteObject(data json.RawMessage) (o RouteObject, unread []string, err 
 	if !known { // it has only an apiVersion
 		return o, nil, &clusterparts.FieldError{Object: meta.Name, Path: "kind", Reason: "is required"}
 	}
-	o = RouteObject{Kind: written.Kind, Name: meta.Name, APIVersion: written.APIVersion, Labels: meta.Labels, Annotations: meta.Annotations, Spec: written.Spec}
+	o = RouteObject{
+		Kind:        written.Kind,
+		Name:        meta.Name,
+		APIVersion:  written.APIVersion,
+		Labels:      meta.Labels,
+		Annotations: meta.Annotations,
+		Spec:        written.Spec,
+	}
 	if !k.global {
 		o.Namespace = cmp.Or(meta.Namespace, "default")
 	}
 	var spec map[string]any
 	if len(o.Spec) > 0 && manifest.Decode(o.Spec, &spec) == nil && spec != nil {
-		harmless := slices.DeleteFunc(manifest.Decode(o.Spec, k.newSpec()), func(f manifest.Fault) bool { return !k.mayIgnore(f.Under("spec")) })
+		harmless := slices.DeleteFunc(manifest.Decode(o.Spec, k.newSpec()), func(f manifest.Fault) bool {
+			return !k.mayIgnore(f.Under("spec"))
+		})
 		for _, f := range manifest.DropUnknown(spec, harmless) {
 			unread = append(unread, f.Under("spec").Path)
 		}
@@ -154,13 +165,16 @@ func readRouteObject(data json.RawMessage) (o RouteObject, unread []string, err 
 	return o, unread, errs.Err()
 }
 
-// mayIgnore reports whether a fault is an unknown field without which the object admits no more than its author has meant.
+// mayIgnore reports whether a fault is an unknown field without which the object admits no more than its author has
+// meant.
 func (k routeKind) mayIgnore(f manifest.Fault) bool {
 	if !f.IsUnknown() || f.IsNearMiss() || k.isPolicy || strings.Contains(strings.ToLower(f.Path), "annotation") {
 		return false
 	}
 	steps := strings.FieldsFunc(f.Path, func(r rune) bool { return r == '.' || r == '[' })
-	return !slices.ContainsFunc(steps[:max(len(steps)-1, 0)], func(step string) bool { return slices.Contains(guardingFields, step) })
+	return !slices.ContainsFunc(steps[:max(len(steps)-1, 0)], func(step string) bool {
+		return slices.Contains(guardingFields, step)
+	})
 }
 
 // guardingFields decide who gets through, so that they are read like a policy.

@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// These are the names and types of the fields that package service/gateway/kube reads. That package has the rules for their values,
-// and would link the whole gateway into each node and client. Change the two together.
+// These are the names and types of the fields that package service/gateway/kube reads. That package has the rules for
+// their values, and would link the whole gateway into each node and client. Change the two together.
 
 type routeKind struct {
 	group    string

@@ -36,16 +36,19 @@ func listFields(path string, t reflect.Type) (all []string) {
 	return all
 }
 
-// A field that only the gateways know would be dropped by Apply, and one that only Apply knows would make them refuse the object.
+// A field that only the gateways know would be dropped by Apply, and one that only Apply knows would make them refuse
+// the object.
 func TestRouteKindsHaveTheFieldsThatTheGatewaysRead(t *testing.T) {
 	for kind, k := range routeKinds {
 		var theirs []string
 		for _, version := range k.apiVersions() {
-			o, err := kube.Decode(fmt.Appendf(nil, `{"apiVersion": %q, "kind": %q, "metadata": {"name": "a"}, "spec": {}}`, version, kind))
+			o, err := kube.Decode(fmt.Appendf(nil,
+				`{"apiVersion": %q, "kind": %q, "metadata": {"name": "a"}, "spec": {}}`, version, kind))
 			if strings.Contains(fmt.Sprint(err), "apiVersion") {
 				t.Error(err)
 			}
-			theirs = listFields("spec", reflect.ValueOf(o).Field(0).Elem().FieldByName("body").Elem().Type()) // kube exports no schema
+			// kube exports no schema.
+			theirs = listFields("spec", reflect.ValueOf(o).Field(0).Elem().FieldByName("body").Elem().Type())
 		}
 		ours := listFields("spec", reflect.TypeOf(k.newSpec()))
 		for _, field := range slices.Concat(ours, theirs) {
@@ -56,7 +59,8 @@ func TestRouteKindsHaveTheFieldsThatTheGatewaysRead(t *testing.T) {
 	}
 	for _, kind := range kube.Kinds() {
 		_, isRouteKind := routeKinds[kind]
-		if hasOwnTable := slices.Contains([]string{"ConfigMap", "Namespace", "Secret"}, kind); !isRouteKind && !hasOwnTable {
+		hasOwnTable := slices.Contains([]string{"ConfigMap", "Namespace", "Secret"}, kind)
+		if !isRouteKind && !hasOwnTable {
 			t.Errorf("the gateways read a %s, and Apply does not", kind)
 		}
 	}

@@ -34,7 +34,8 @@ var routeSamples = kindSamples{
 }
 
 func TestRouteObjectsAreRefusedByField(t *testing.T) {
-	const ingress, route = "apiVersion: networking.k8s.io/v1, kind: Ingress", "apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute"
+	const ingress, route = "apiVersion: networking.k8s.io/v1, kind: Ingress",
+		"apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute"
 	withPath := func(path string) string {
 		return ingress + ", metadata: {name: a}, spec: {rules: [{http: {paths: [{" + path + "}]}}]}"
 	}
@@ -59,7 +60,9 @@ func TestRouteObjectsAreRefusedByField(t *testing.T) {
 		}
 		_, err := l.RouteObjects.Put(l.ctx, "Pod/default/a", state.RouteObject{})
 		l.expectRefused(err, "key")
-		_, err = l.RouteObjects.Put(l.ctx, "HTTPRoute/default/a", state.RouteObject{Spec: json.RawMessage(`{"later":1}`)})
+		_, err = l.RouteObjects.Put(l.ctx, "HTTPRoute/default/a", state.RouteObject{
+			Spec: json.RawMessage(`{"later":1}`),
+		})
 		l.expectRefused(err, "spec.later")
 		l.expectNoKeys("after refusals")
 	})
@@ -79,10 +82,16 @@ func TestARouteObjectKeepsItsAgeAndStatus(t *testing.T) {
 		l.expectWritten(l.kind("HTTPRoute"), "with a status", text)
 
 		time.Sleep(time.Minute)
-		for i, text := range []string{text, strings.Replace(text, "80", "81", 1), strings.Replace(text, "by: me", "by: you", 1)} {
+		for i, text := range []string{
+			text,
+			strings.Replace(text, "80", "81", 1),
+			strings.Replace(text, "by: me", "by: you", 1),
+		} {
 			l.apply(text)
 			row, err := l.RouteObjects.Get(l.ctx, key)
-			if o := row.Value; err != nil || o.Key() != key || !o.Status.Serving || !o.Created.Equal(served.Created) || o.Generation != int64(i+1) {
+			o := row.Value
+			if err != nil || o.Key() != key || !o.Status.Serving || !o.Created.Equal(served.Created) ||
+				o.Generation != int64(i+1) {
 				l.Errorf("after %s: %+v, %v", text, o, err)
 			}
 		}
@@ -108,7 +117,12 @@ func TestRoutesAreCheckedAndCounted(t *testing.T) {
 		}
 		var generations []int64
 		for _, port := range []string{"", "", "http", "http", "80"} {
-			l.check(l.Routes.Put(l.ctx, "default/a", workload.Route{Service: "a", Port: port, Hosts: []string{}, Status: workload.RouteStatus{Serving: true}}))
+			l.check(l.Routes.Put(l.ctx, "default/a", workload.Route{
+				Service: "a",
+				Port:    port,
+				Hosts:   []string{},
+				Status:  workload.RouteStatus{Serving: true},
+			}))
 			row, err := l.Routes.Get(l.ctx, "default/a")
 			generations = append(generations, row.Value.Generation)
 			if err != nil || row.Value.Status.Serving {

@@ -12,10 +12,12 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// WaitServing waits until all gateways serve the present version of a route or an object, and returns its status. kind is "Route", or
-// one of those in RouteObjects; key is namespace/name, or the name of a class. A certificate may still be on its way.
+// WaitServing waits until all gateways serve the present version of a route or an object, and returns its status. kind
+// is "Route", or one of those in RouteObjects; key is namespace/name, or the name of a class. A certificate may still
+// be on its way.
 //
-// Errors: raftstore.ErrNotFound, also if the row is deleted meanwhile; ctx's, with the problems that the status has; those of the store.
+// Errors: raftstore.ErrNotFound, also if the row is deleted meanwhile; ctx's, with the problems that the status has;
+// those of the store.
 func (t *Tables) WaitServing(ctx context.Context, kind, key string) (workload.RouteStatus, error) {
 	if t.kinds == nil {
 		return workload.RouteStatus{}, schema.ErrNoStore

@@ -15,9 +15,9 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// Secret is a [ConfigMap] whose values are encrypted in the store, and so in its logs and backups. So is kubectl's annotation
-// last-applied-configuration, which repeats them; its other fields are not. Packages fmt and slog print only its key.
-// The values have at most 1 MiB together.
+// Secret is a [ConfigMap] whose values are encrypted in the store, and so in its logs and backups. So is kubectl's
+// annotation last-applied-configuration, which repeats them; its other fields are not. Packages fmt and slog print only
+// its key. The values have at most 1 MiB together.
 type Secret struct {
 	Namespace   string // default: from the row's key
 	Name        string // default: from the row's key
@@ -27,7 +27,8 @@ type Secret struct {
 	// "kubernetes.io/dockerconfigjson" the key .dockerconfigjson. Default "Opaque", for which it is empty.
 	Type string
 	Data map[string][]byte
-	// Immutable refuses each change of Data and itself. A client cannot compare, so it cannot put such a Secret again at all.
+	// Immutable refuses each change of Data and itself. A client cannot compare, so it cannot put such a Secret again
+	// at all.
 	Immutable bool
 }
 
@@ -75,7 +76,13 @@ func secretFromManifest(data json.RawMessage) (Secret, []string, error) {
 	}
 	errs, unread := decodeObject("Secret", data, &m, &m.Metadata)
 	delete(m.Metadata.Annotations, lastApplied) // it has the values
-	s := Secret{Labels: m.Metadata.Labels, Annotations: m.Metadata.Annotations, Type: m.Type, Immutable: m.Immutable, Data: map[string][]byte{}}
+	s := Secret{
+		Labels:      m.Metadata.Labels,
+		Annotations: m.Metadata.Annotations,
+		Type:        m.Type,
+		Immutable:   m.Immutable,
+		Data:        map[string][]byte{},
+	}
 	maps.Copy(s.Data, decodeBase64Values(errs, "data", m.Data))
 	for key, text := range decodeTexts(errs, "stringData", m.StringData) {
 		s.Data[key] = []byte(text)
@@ -83,7 +90,8 @@ func secretFromManifest(data json.RawMessage) (Secret, []string, error) {
 	return s, unread, errs.Err()
 }
 
-// withoutValues returns what may be kept of a Secret's manifest. An unknown field may be a value that is indented wrongly.
+// withoutValues returns what may be kept of a Secret's manifest. An unknown field may be a value that is indented
+// wrongly.
 func withoutValues(object json.RawMessage) json.RawMessage {
 	var m struct {
 		manifest.TypeMeta

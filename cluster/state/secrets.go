@@ -20,12 +20,12 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// ErrSecretLocked means that a Secret is encrypted with a key that this program does not have. A client has none. A node that has just
-// joined gets the keys as soon as one that has them is up. After a restore, see docs/secrets.md.
+// ErrSecretLocked means that a Secret is encrypted with a key that this program does not have. A client has none. A
+// node that has just joined gets the keys as soon as one that has them is up. After a restore, see docs/secrets.md.
 var ErrSecretLocked = keyring.ErrLocked
 
-// Secrets is the table of Secrets, by namespace/name. Any node or client can write one, and only nodes can read them. The methods are
-// those of a table.Table, are safe for concurrent use, and return the errors of the store.
+// Secrets is the table of Secrets, by namespace/name. Any node or client can write one, and only nodes can read them.
+// The methods are those of a table.Table, are safe for concurrent use, and return the errors of the store.
 type Secrets struct {
 	store table.Store
 	rows  sealedRows
@@ -39,7 +39,9 @@ type sealedRows interface {
 }
 
 func newSecrets(f tableFactory) *Secrets {
-	rows := dropObjects(newTable(f, schema.Secrets, func(_ *raftstore.Tx, _ string, _, _ *json.RawMessage) error { return nil }))
+	rows := dropObjects(newTable(f, schema.Secrets, func(_ *raftstore.Tx, _ string, _, _ *json.RawMessage) error {
+		return nil
+	}))
 	return &Secrets{store: f.store, rows: rows, key: keyring.FromSeed(f.secretKey)}
 }
 
@@ -54,7 +56,9 @@ func (t *Secrets) update(ctx context.Context, f func(*raftstore.Tx) error) (raft
 }
 
 // Put creates or replaces a Secret. The options are those of the store's Put. Errors: joined *clusterparts.FieldErrors.
-func (t *Secrets) Put(ctx context.Context, key string, s Secret, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+func (t *Secrets) Put(
+	ctx context.Context, key string, s Secret, opts ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	return t.update(ctx, func(tx *raftstore.Tx) error { return t.PutTx(tx, key, s, opts...) })
 }
 
@@ -70,7 +74,8 @@ func (t *Secrets) PutTx(tx *raftstore.Tx, key string, s Secret, opts ...raftstor
 	if err != nil {
 		return err
 	}
-	row, packed := sealedSecret{Labels: s.Labels, Annotations: s.Annotations, Type: s.Type, Immutable: s.Immutable}, packValues(s.Data)
+	row := sealedSecret{Labels: s.Labels, Annotations: s.Annotations, Type: s.Type, Immutable: s.Immutable}
+	packed := packValues(s.Data)
 	if row.Type == "Opaque" {
 		row.Type = ""
 	}
@@ -79,7 +84,11 @@ func (t *Secrets) PutTx(tx *raftstore.Tx, key string, s Secret, opts ...raftstor
 		was, err := t.unseal(ring, key, old)
 		switch same := err == nil && bytes.Equal(was, packed); {
 		case old.Type != row.Type:
-			return &clusterparts.FieldError{Object: "Secret " + key, Path: "type", Reason: "cannot change; delete the Secret first"}
+			return &clusterparts.FieldError{
+				Object: "Secret " + key,
+				Path:   "type",
+				Reason: "cannot change; delete the Secret first",
+			}
 		case old.Immutable && !(same && row.Immutable):
 			return errImmutable("Secret", key)
 		case same:
@@ -252,7 +261,8 @@ func (t *Secrets) Delete(ctx context.Context, key string, opts ...raftstore.Writ
 // DeleteTx is Delete in a transaction.
 func (t *Secrets) DeleteTx(tx *raftstore.Tx, key string) error { return t.rows.DeleteTx(tx, key) }
 
-// All yields all Secrets at one revision, sorted by key. An error ends the sequence, also that of a Secret that cannot be read.
+// All yields all Secrets at one revision, sorted by key. An error ends the sequence, also that of a Secret that cannot
+// be read.
 func (t *Secrets) All(ctx context.Context, opts ...raftstore.ReadOption) iter.Seq2[table.Row[Secret], error] {
 	return func(yield func(table.Row[Secret], error) bool) {
 		if !isStore(t.store) {
@@ -291,7 +301,12 @@ func (t *Secrets) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Secret
 				locked[kv.Key] = kv
 				return true
 			}
-			return yield(clusterparts.Event[Secret]{Op: clusterparts.Put, Key: row.Key, Value: row.Value, Revision: rev}, nil)
+			return yield(clusterparts.Event[Secret]{
+				Op:       clusterparts.Put,
+				Key:      row.Key,
+				Value:    row.Value,
+				Revision: rev,
+			}, nil)
 		}
 		for ev, err := range t.store.Watch(ctx, raftstore.Range{Prefix: schema.SecretsAndKeyring}) {
 			more := true
@@ -308,7 +323,11 @@ func (t *Secrets) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Secret
 				if ev.Op == clusterparts.Reset {
 					clear(locked)
 				}
-				more = yield(clusterparts.Event[Secret]{Op: ev.Op, Key: strings.TrimPrefix(ev.Key, schema.Secrets), Revision: ev.Revision}, err)
+				more = yield(clusterparts.Event[Secret]{
+					Op:       ev.Op,
+					Key:      strings.TrimPrefix(ev.Key, schema.Secrets),
+					Revision: ev.Revision,
+				}, err)
 			}
 			if !more {
 				return
@@ -317,10 +336,12 @@ func (t *Secrets) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Secret
 	}
 }
 
-// RotateKey encrypts all Secrets with a new key, which only the nodes that have a row get, and removes the earlier keys. Call it on a node,
-// for instance after one was forgotten. Pods notice nothing. Backups and the store's log still have what the earlier keys open.
+// RotateKey encrypts all Secrets with a new key, which only the nodes that have a row get, and removes the earlier
+// keys. Call it on a node, for instance after one was forgotten. Pods notice nothing. Backups and the store's log still
+// have what the earlier keys open.
 //
-// It can be interrupted and repeated at any point. A Secret that this node cannot read keeps its key, and the error matches [ErrSecretLocked].
+// It can be interrupted and repeated at any point. A Secret that this node cannot read keeps its key, and the error
+// matches [ErrSecretLocked].
 func (t *Secrets) RotateKey(ctx context.Context) error {
 	if isStore(t.store) && t.key.Public() == "" {
 		return ErrSecretLocked

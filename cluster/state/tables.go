@@ -17,14 +17,15 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// Tables say what is wanted of the cluster. Keys are namespace/name, or the name for kinds without a namespace; a value's
-// own Namespace and Name may be left empty. Put and Update refuse invalid values with joined *clusterparts.FieldErrors, and
-// keep what the cluster has written, so the same value may be put any number of times.
+// Tables say what is wanted of the cluster. Keys are namespace/name, or the name for kinds without a namespace; a
+// value's own Namespace and Name may be left empty. Put and Update refuse invalid values with joined
+// *clusterparts.FieldErrors, and keep what the cluster has written, so the same value may be put any number of times.
 type Tables struct {
 	workload.Tables // Pods, Sets, Manifests, Budgets, Claims, PersistentVolumes, StorageClasses and Routes
 
-	// RouteObjects has the Ingresses, IngressClasses and objects of the Gateway API, by kind/namespace/name, or kind/name for classes.
-	// Like Routes, they are served by the nodes with the addon of package cluster/ingress, which write their status.
+	// RouteObjects has the Ingresses, IngressClasses and objects of the Gateway API, by kind/namespace/name, or
+	// kind/name for classes. Like Routes, they are served by the nodes with the addon of package cluster/ingress, which
+	// write their status.
 	RouteObjects *table.Table[RouteObject]
 
 	// ConfigMaps and Secrets have what pods get as variables and as files.
@@ -36,7 +37,8 @@ type Tables struct {
 
 	// Nodes has a row for each node that has joined. Only that of a Lost node can be deleted: see cluster.Node.Forget.
 	Nodes *table.Table[NodeInfo]
-	// Services get their virtual IPs and node ports as they are put. Load-balancer addresses come from package cluster/loadbalancer.
+	// Services get their virtual IPs and node ports as they are put. Load-balancer addresses come from package
+	// cluster/loadbalancer.
 	Services *table.Table[clusterparts.Service]
 	// Slices are the endpoints of services without a selector.
 	Slices *table.Table[clusterparts.EndpointSlice]
@@ -55,12 +57,13 @@ type Tables struct {
 type Config struct {
 	// Store is a *raftstore.Store, or a client. Required: without it every call fails.
 	Store table.Store
-	// Network has the cluster's Services, which a service needs, and its Mode, which a policy needs. Default: each such write reads
-	// them from the store, where the nodes have put them.
+	// Network has the cluster's Services, which a service needs, and its Mode, which a policy needs. Default: each such
+	// write reads them from the store, where the nodes have put them.
 	Network PodNetwork
 	// Runtime decides what Apply lists as unread. Default: that of the node which last joined, as it is stored.
 	Runtime *workload.Runtime
-	// SecretKey is that of one of the nodes: see cluster.Parts.SecretKey. Default: Secrets can be written, and not read.
+	// SecretKey is that of one of the nodes: see cluster.Parts.SecretKey. Default: Secrets can be written, and not
+	// read.
 	SecretKey []byte
 	// Logger gets a line for each row that cannot be decoded. Default: no logging.
 	Logger *slog.Logger
@@ -69,8 +72,8 @@ type Config struct {
 // maxTxnBytes holds a ConfigMap of Kubernetes' 1 MiB twice, also in base64. Nodes of all releases replicate that much.
 const maxTxnBytes = 3 << 20
 
-// NewTables returns the tables of a store. It does no I/O. It raises a *raftstore.Store's limit on transactions to 3 MiB; a client has
-// the limit of its server.
+// NewTables returns the tables of a store. It does no I/O. It raises a *raftstore.Store's limit on transactions to 3
+// MiB; a client has the limit of its server.
 func NewTables(cfg Config) Tables {
 	store, log := cfg.Store, cfg.Logger
 	if local, ok := store.(*raftstore.Store); ok && local != nil {
@@ -78,11 +81,18 @@ func NewTables(cfg Config) Tables {
 	}
 	f := tableFactory{store, cfg.Network, cfg.Runtime, cfg.SecretKey, log}
 	t := Tables{
-		Tables: workload.NewTablesOn(store, log), store: store, Secrets: newSecrets(f), Nodes: newTable(f, schema.Nodes, admitNode),
+		Tables:      workload.NewTablesOn(store, log),
+		store:       store,
+		Secrets:     newSecrets(f),
+		Nodes:       newTable(f, schema.Nodes, admitNode),
 		Credentials: &Credentials{store, keyring.FromSeed(cfg.SecretKey)},
 
-		Quotas: newTable(f, workload.Prefix+"quotas/", admitValid("Quota", func(q *scheduler.Quota) (*string, *string) { return &q.Namespace, &q.Name })),
-		Gangs:  newTable(f, workload.Prefix+"gangs/", admitValid("Gang", func(g *scheduler.Gang) (*string, *string) { return &g.Namespace, &g.Name })),
+		Quotas: newTable(f, workload.Prefix+"quotas/", admitValid("Quota", func(q *scheduler.Quota) (*string, *string) {
+			return &q.Namespace, &q.Name
+		})),
+		Gangs: newTable(f, workload.Prefix+"gangs/", admitValid("Gang", func(g *scheduler.Gang) (*string, *string) {
+			return &g.Namespace, &g.Name
+		})),
 	}
 	if kinds := t.openKinds(f); isStore(store) {
 		t.kinds = &kinds
@@ -100,14 +110,18 @@ type tableFactory struct {
 	log       *slog.Logger
 }
 
-func newTable[T any](f tableFactory, prefix string, admit func(tx *raftstore.Tx, key string, old, v *T) error) *table.Table[T] {
+func newTable[T any](
+	f tableFactory, prefix string, admit func(tx *raftstore.Tx, key string, old, v *T) error,
+) *table.Table[T] {
 	t := table.NewOn[T](f.store, prefix)
 	t.Admit, t.Logger = admit, f.log
 	return t
 }
 
 // admitValid returns an Admit that fills in the names of a value and validates it.
-func admitValid[T interface{ Validate() error }](kind string, names func(*T) (namespace, name *string)) func(*raftstore.Tx, string, *T, *T) error {
+func admitValid[T interface{ Validate() error }](
+	kind string, names func(*T) (namespace, name *string),
+) func(*raftstore.Tx, string, *T, *T) error {
 	return func(_ *raftstore.Tx, key string, _, v *T) error {
 		if v == nil {
 			return nil
@@ -121,7 +135,9 @@ func admitValid[T interface{ Validate() error }](kind string, names func(*T) (na
 }
 
 // admitPolicy is admitValid in a cluster that can enforce policies.
-func admitPolicy[T interface{ Validate() error }](f tableFactory, kind string, names func(*T) (namespace, name *string)) func(*raftstore.Tx, string, *T, *T) error {
+func admitPolicy[T interface{ Validate() error }](
+	f tableFactory, kind string, names func(*T) (namespace, name *string),
+) func(*raftstore.Tx, string, *T, *T) error {
 	admit := admitValid(kind, names)
 	return func(tx *raftstore.Tx, key string, old, v *T) error {
 		if v != nil {
@@ -136,7 +152,10 @@ func admitPolicy[T interface{ Validate() error }](f tableFactory, kind string, n
 func (f tableFactory) checkEnforceable(tx *raftstore.Tx, key string) error {
 	network, err := f.findNetwork(tx)
 	if err == nil && network.Mode == SharedAddress {
-		err = &clusterparts.FieldError{Object: "Policy " + key, Reason: "cannot be enforced: with PodNetwork.Mode SharedAddress, pods have their node's address"}
+		err = &clusterparts.FieldError{
+			Object: "Policy " + key,
+			Reason: "cannot be enforced: with PodNetwork.Mode SharedAddress, pods have their node's address",
+		}
 	}
 	return err
 }
@@ -187,7 +206,11 @@ func (f tableFactory) findRuntime(tx *raftstore.Tx) workload.Runtime {
 }
 
 func errUnknownNetwork(field string) error {
-	return &clusterparts.FieldError{Object: "PodNetwork", Path: field, Reason: "is required in state.Config.Network, since no node has stored it"}
+	return &clusterparts.FieldError{
+		Object: "PodNetwork",
+		Path:   field,
+		Reason: "is required in state.Config.Network, since no node has stored it",
+	}
 }
 
 // ErrNodeInUse means that a node cannot be removed, because its process may still run.

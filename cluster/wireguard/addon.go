@@ -22,13 +22,15 @@ import (
 type Config struct {
 	// Port is the UDP port to listen on, at all addresses of the machine. Default 51820.
 	Port uint16
-	// Endpoint is where the other nodes reach that port, if a router forwards it: a unicast address outside the pod network, with a
-	// port. Default: the node's addresses with Port.
+	// Endpoint is where the other nodes reach that port, if a router forwards it: a unicast address outside the pod
+	// network, with a port. Default: the node's addresses with Port.
 	Endpoint netip.AddrPort
-	// Site names a network whose nodes all reach each other's endpoints: at most 63 lower-case letters, digits, '-' and '.'. Its workers
-	// exchange packets directly, also while no server is up. Default: a server relays between this worker and all others.
+	// Site names a network whose nodes all reach each other's endpoints: at most 63 lower-case letters, digits, '-' and
+	// '.'. Its workers exchange packets directly, also while no server is up. Default: a server relays between this
+	// worker and all others.
 	Site string
-	// Userspace chooses wireguard-go, whose traffic stops with the node process. Default: only if the kernel has no WireGuard.
+	// Userspace chooses wireguard-go, whose traffic stops with the node process. Default: only if the kernel has no
+	// WireGuard.
 	Userspace bool
 }
 
@@ -39,7 +41,8 @@ type Stats struct {
 	Refused   int  // the nodes that have no key, or have not proved it; their pods cannot be reached
 }
 
-// overhead is that over IPv6. The family may differ between the two legs of a relayed packet, and change when a worker moves.
+// overhead is that over IPv6. The family may differ between the two legs of a relayed packet, and change when a worker
+// moves.
 const overhead = 80
 
 func (c *Config) defaultAndValidate(network cluster.PodNetwork) error {
@@ -62,19 +65,25 @@ func isEndpoint(at netip.AddrPort, network cluster.PodNetwork) bool {
 		!slices.ContainsFunc(network.Pods, covers) && !slices.ContainsFunc(network.Services, covers)
 }
 
-// Addon returns the addon "wireguard". One value may be given to several nodes. A node keeps its secret in Dir/wireguard.key, and
-// makes a new one if that is missing.
+// Addon returns the addon "wireguard". One value may be given to several nodes. A node keeps its secret in
+// Dir/wireguard.key, and makes a new one if that is missing.
 //
-// The errors of cluster.Open are then joined *clusterparts.FieldErrors for cfg and for a node that cannot have a [cluster.Tunnel],
-// and those of the system if the port is taken, or if the machine has neither WireGuard nor /dev/net/tun.
+// The errors of cluster.Open are then joined *clusterparts.FieldErrors for cfg and for a node that cannot have a
+// [cluster.Tunnel], and those of the system if the port is taken, or if the machine has neither WireGuard nor
+// /dev/net/tun.
 func Addon(cfg Config) cluster.Addon {
 	return cluster.Addon{Name: "wireguard", Open: func(n *cluster.Node) (cluster.Attachment, error) {
 		cfg, node := cfg, n.Config()
 		if err := cfg.defaultAndValidate(node.PodNetwork); err != nil {
 			return cluster.Attachment{}, err
 		}
-		if node.PodNetwork.Mode != cluster.Namespaces || node.PodNetwork.VXLAN.Mode != "" { // before the machine is touched
-			return cluster.Attachment{}, &clusterparts.FieldError{Object: "cluster.Config", Path: "PodNetwork", Reason: "must have the Mode Namespaces, and no VXLAN"}
+		if node.PodNetwork.Mode != cluster.Namespaces || node.PodNetwork.VXLAN.Mode != "" {
+			// Before the machine is touched.
+			return cluster.Attachment{}, &clusterparts.FieldError{
+				Object: "cluster.Config",
+				Path:   "PodNetwork",
+				Reason: "must have the Mode Namespaces, and no VXLAN",
+			}
 		}
 		attachment, err := attach(cfg, node)
 		if err != nil {
@@ -112,7 +121,8 @@ type deviceConfig struct {
 
 // device is cluster.TunnelLink with a WireGuard behind it.
 type device interface {
-	// repair makes the link again if it is gone. It returns the peers if they may not be as they were configured, and else nil.
+	// repair makes the link again if it is gone. It returns the peers if they may not be as they were configured, and
+	// else nil.
 	repair(afterError bool) (*peerTable, error)
 	configure([]wgtypes.PeerConfig) error
 	// instance differs from that of the node's last start if the sessions have not survived.

@@ -45,7 +45,8 @@ func findKernelModule() error {
 	return err
 }
 
-// findLink returns the zero value if the link is missing. It removes one of another kind, which an earlier start has left.
+// findLink returns the zero value if the link is missing. It removes one of another kind, which an earlier start has
+// left.
 func findLink(machine *netns.NS, kind string) (link rtnetlink.Link, err error) {
 	err = machine.WithRouteSocket(func(c *rtnetlink.Conn) (err error) {
 		const attributeHeader = 4 // IFLA_INFO_KIND comes first

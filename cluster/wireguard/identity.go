@@ -16,8 +16,9 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 )
 
-// WireGuard knows a peer only by its key, so a node that announced another's could move that one's endpoint. A node therefore signs
-// its name with its key. X25519 cannot sign, but an Ed25519 key is the same scalar on an equivalent curve.
+// WireGuard knows a peer only by its key, so a node that announced another's could move that one's endpoint. A node
+// therefore signs its name with its key. X25519 cannot sign, but an Ed25519 key is the same scalar on an equivalent
+// curve.
 
 // announcement is a node's NodeAttributes.Tunnel, as JSON. Later versions may add members.
 type announcement struct {

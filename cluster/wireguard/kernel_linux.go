@@ -56,7 +56,10 @@ func (k *kernelDevice) prepareLink(link rtnetlink.Link) (err error) {
 	}
 	k.index = link.Index
 	if err == nil {
-		err = k.client.ConfigureDevice(cluster.TunnelLink, wgtypes.Config{PrivateKey: &k.key, ListenPort: new(int(k.Port))})
+		err = k.client.ConfigureDevice(cluster.TunnelLink, wgtypes.Config{
+			PrivateKey: &k.key,
+			ListenPort: new(int(k.Port)),
+		})
 	}
 	if err != nil {
 		return fmt.Errorf("setting up the kernel's device on UDP port %d: %w", k.Port, err)
@@ -90,7 +93,8 @@ func (k *kernelDevice) repair(afterError bool) (*peerTable, error) {
 	return &found, nil
 }
 
-// configure sends each change alone. Where wgctrl divides a request itself, it drops the settings of a peer that it meets again.
+// configure sends each change alone. Where wgctrl divides a request itself, it drops the settings of a peer that it
+// meets again.
 func (k *kernelDevice) configure(changes []wgtypes.PeerConfig) error {
 	for one := range slices.Chunk(changes, 1) {
 		if err := k.client.ConfigureDevice(cluster.TunnelLink, wgtypes.Config{Peers: one}); err != nil {

@@ -55,7 +55,14 @@ func newPeerTable() peerTable {
 }
 
 func newMesh(name, site string, network cluster.PodNetwork, log *slog.Logger) *mesh {
-	return &mesh{name: name, site: site, network: network, log: log, members: map[string]*member{}, have: newPeerTable()}
+	return &mesh{
+		name:    name,
+		site:    site,
+		network: network,
+		log:     log,
+		members: map[string]*member{},
+		have:    newPeerTable(),
+	}
 }
 
 // adopt takes what was read from the device, which does not show the endpoints that were configured.
@@ -162,8 +169,9 @@ func (m *mesh) chooseEndpoint(to *member) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// chooseRelay hashes the pair of workers with each server, and prefers those that are up. Both workers must choose the same, since
-// WireGuard accepts a prefix only from the peer to which it sends it. So this function cannot change between versions.
+// chooseRelay hashes the pair of workers with each server, and prefers those that are up. Both workers must choose the
+// same, since WireGuard accepts a prefix only from the peer to which it sends it. So this function cannot change
+// between versions.
 func (m *mesh) chooseRelay(to *member) (best *member) {
 	pair, highest := hashOf([]byte(m.name))+to.hash, uint64(0)
 	for _, server := range m.servers {
@@ -182,7 +190,8 @@ func (m *mesh) chooseRelay(to *member) (best *member) {
 func diffPeers(old, want peerTable) (changes []wgtypes.PeerConfig) {
 	reset, added := map[wgtypes.Key]bool{}, map[wgtypes.Key][]net.IPNet{}
 	for key, p := range want.peers {
-		// A server that has lost its sessions cannot call a worker behind NAT, whose keepalives would go unheard for two minutes.
+		// A server that has lost its sessions cannot call a worker behind NAT, whose keepalives would go unheard for
+		// two minutes.
 		was, exists := old.peers[key]
 		if was.device != "" && p.device != "" && was.device != p.device {
 			changes, reset[key], was = append(changes, wgtypes.PeerConfig{PublicKey: key, Remove: true}), true, peer{}
@@ -200,8 +209,8 @@ func diffPeers(old, want peerTable) (changes []wgtypes.PeerConfig) {
 			added[key] = append(added[key], toIPNet(prefix))
 		}
 	}
-	// Older kernels can take a prefix from a peer only by replacing all of its prefixes, or by giving it to another. That other has
-	// a random key, for which nobody can make a handshake.
+	// Older kernels can take a prefix from a peer only by replacing all of its prefixes, or by giving it to another.
+	// That other has a random key, for which nobody can make a handshake.
 	var bin wgtypes.Key
 	_, _ = rand.Read(bin[:]) // it never fails
 	for prefix := range old.routes {

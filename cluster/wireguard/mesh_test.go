@@ -39,9 +39,13 @@ func TestAKeyIsGoodOnlyForItsNode(t *testing.T) {
 	for i := range 50 {
 		id := newIdentity([]byte{byte(i)}, "a")
 		text := id.announce(announcement{
-			Port: 65535, Site: strings.Repeat("s", 63), Device: strings.Repeat("d", 26), Endpoint: netip.MustParseAddrPort("[2001:db8:1111:2222:3333:4444:5555:6666]:65535"),
+			Port:     65535,
+			Site:     strings.Repeat("s", 63),
+			Device:   strings.Repeat("d", 26),
+			Endpoint: netip.MustParseAddrPort("[2001:db8:1111:2222:3333:4444:5555:6666]:65535"),
 		})
-		if _, key, err := verifyAnnouncement("a", text); err != nil || key != id.privateKey().PublicKey() || len(text) > 512 {
+		_, key, err := verifyAnnouncement("a", text)
+		if err != nil || key != id.privateKey().PublicKey() || len(text) > 512 {
 			t.Fatalf("%s gives %v, %v", text, key, err)
 		}
 		if _, _, err := verifyAnnouncement("b", text); err == nil {
@@ -70,9 +74,11 @@ func FuzzAnnouncement(f *testing.F) {
 			m.update(nodes[:5], true)
 			others := maps.Clone(m.have.peers)
 			liar.Announcement, liar.Addrs = text, nodes[1].Addrs
-			for _, c := range append(m.update([]cluster.TunnelNode{liar}, false), m.update([]cluster.TunnelNode{{Name: liar.Name}}, false)...) {
+			for _, c := range append(m.update([]cluster.TunnelNode{liar}, false),
+				m.update([]cluster.TunnelNode{{Name: liar.Name}}, false)...) {
 				_, isOthers := others[c.PublicKey]
-				if isOthers && (c.Remove || c.Endpoint != nil) || c.Endpoint != nil && testNetwork.Pods[0].Contains(c.Endpoint.AddrPort().Addr()) {
+				if isOthers && (c.Remove || c.Endpoint != nil) ||
+					c.Endpoint != nil && testNetwork.Pods[0].Contains(c.Endpoint.AddrPort().Addr()) {
 					t.Errorf("n%d makes the change %+v", own, c)
 				}
 			}
@@ -103,7 +109,10 @@ func TestDevicesFollowTheNodes(t *testing.T) {
 	}
 	for range 100 {
 		changed := random.IntN(len(sites))
-		node := testNode(changed, byte(random.IntN(2)), announcement{Site: sites[changed], Device: fmt.Sprint(random.IntN(2))})
+		node := testNode(changed, byte(random.IntN(2)), announcement{
+			Site:   sites[changed],
+			Device: fmt.Sprint(random.IntN(2)),
+		})
 		node.Up = random.IntN(3) > 0
 		nodes[changed] = node
 		if random.IntN(5) == 0 {
@@ -119,7 +128,9 @@ func TestDevicesFollowTheNodes(t *testing.T) {
 			}
 			fresh := newPeerTable()
 			fresh.play(testMesh(i, sites[i]).update(all, true))
-			if again := m.update(all, true); len(again) > 0 || !maps.Equal(fresh.peers, devices[i].peers) || !maps.Equal(fresh.routes, devices[i].routes) {
+			again := m.update(all, true)
+			if len(again) > 0 || !maps.Equal(fresh.peers, devices[i].peers) ||
+				!maps.Equal(fresh.routes, devices[i].routes) {
 				t.Fatalf("n%d has %v, want %v; a repair changes %v", i, devices[i], fresh, again)
 			}
 		}
@@ -128,11 +139,15 @@ func TestDevicesFollowTheNodes(t *testing.T) {
 				if i == j {
 					continue
 				}
-				there, back, servers := devices[i].routes[b.Prefixes[0]], devices[j].routes[a.Prefixes[0]], meshes[i].servers
+				there := devices[i].routes[b.Prefixes[0]]
+				back := devices[j].routes[a.Prefixes[0]]
+				servers := meshes[i].servers
 				good := there == meshes[i].members[b.Name].key
 				if a.Worker && b.Worker && (sites[i] == "" || sites[i] != sites[j]) {
 					anyUp := slices.ContainsFunc(servers, func(s *member) bool { return s.Up })
-					good = there == back && (len(servers) == 0 || slices.ContainsFunc(servers, func(s *member) bool { return s.key == there && s.Up == anyUp }))
+					good = there == back && (len(servers) == 0 || slices.ContainsFunc(servers, func(s *member) bool {
+						return s.key == there && s.Up == anyUp
+					}))
 				}
 				if !good {
 					t.Fatalf("n%d sends to n%d through %v, and that back through %v", i, j, there, back)
@@ -152,8 +167,17 @@ func TestAWorkerCallsARestartedServer(t *testing.T) {
 }
 
 func TestBadConfig(t *testing.T) {
-	for field, cfg := range map[string]Config{"Site": {Site: "a B c"}, "Endpoint": {Endpoint: netip.MustParseAddrPort("192.0.2.1:0")}, "PodNetwork": {}} {
-		_, err := cluster.Open(cluster.Config{Name: "n1", Dir: t.TempDir(), Listen: "127.0.0.1:0", Addons: []cluster.Addon{Addon(cfg)}})
+	for field, cfg := range map[string]Config{
+		"Site":       {Site: "a B c"},
+		"Endpoint":   {Endpoint: netip.MustParseAddrPort("192.0.2.1:0")},
+		"PodNetwork": {},
+	} {
+		_, err := cluster.Open(cluster.Config{
+			Name:   "n1",
+			Dir:    t.TempDir(),
+			Listen: "127.0.0.1:0",
+			Addons: []cluster.Addon{Addon(cfg)},
+		})
 		if e, ok := errors.AsType[*clusterparts.FieldError](err); !ok || e.Path != field {
 			t.Errorf("%s: %v", field, err)
 		}

@@ -88,9 +88,13 @@ func TestWorkersBehindTwoNATs(t *testing.T) {
 			s := newSite(t, c.machines, c.network)
 			narrow := s.NAT("home")
 			s.Narrow(narrow, 1400)
-			w1, w2, world := s.Machine("w1", narrow, ""), s.Machine("w2", s.NAT("shop"), "userspace"), s.Machine("world", s.Router, "")
+			w1 := s.Machine("w1", narrow, "")
+			w2 := s.Machine("w2", s.NAT("shop"), "userspace")
+			world := s.Machine("world", s.Router, "")
 			s.Join(w1, w2)
-			web, client, other := w1.StartPod("default/web"), w2.StartPod("default/client"), w2.StartPod("default/other")
+			web := w1.StartPod("default/web")
+			client := w2.StartPod("default/client")
+			other := w2.StartPod("default/other")
 			service := web.Expose()
 			for i, to := range web.Targets() {
 				s.First.Expect(to, "web")
@@ -116,7 +120,9 @@ func TestWorkersBehindTwoNATs(t *testing.T) {
 func TestWorkersOutliveTheirRelays(t *testing.T) {
 	s := newSite(t, sitetest.IPv4, cluster.PodNetwork{})
 	shop := s.NAT("shop")
-	w1, w2, w3 := s.Machine("w1", shop, "site=shop"), s.Machine("w2", shop, "site=shop"), s.Machine("w3", s.NAT("home"), "")
+	w1 := s.Machine("w1", shop, "site=shop")
+	w2 := s.Machine("w2", shop, "site=shop")
+	w3 := s.Machine("w3", s.NAT("home"), "")
 	s2 := s.Machine("s2", s.Router, "userspace")
 	s.Join(s2, w1, w2, w3)
 	till, db, far := w1.StartPod("default/till"), w2.StartPod("default/db"), w3.StartPod("default/far")
@@ -280,9 +286,12 @@ func TestAFailedOpenLeavesNothing(t *testing.T) {
 		t.Errorf("with the port taken: %v", err)
 	}
 	taken.Close()
-	cfg.Addons = append(cfg.Addons, cluster.Addon{Name: "second", Open: func(*cluster.Node) (cluster.Attachment, error) {
-		return cluster.Attachment{Tunnel: &cluster.Tunnel{Overhead: -1}}, nil
-	}})
+	cfg.Addons = append(cfg.Addons, cluster.Addon{
+		Name: "second",
+		Open: func(*cluster.Node) (cluster.Attachment, error) {
+			return cluster.Attachment{Tunnel: &cluster.Tunnel{Overhead: -1}}, nil
+		},
+	})
 	_, err = cluster.Open(cfg)
 	for _, text := range []string{"Tunnel.Announcement", "Tunnel.Overhead", "Tunnel.Apply", "earlier addon"} {
 		if !errors.As(err, new(*clusterparts.FieldError)) || !strings.Contains(err.Error(), text) {
@@ -296,7 +305,12 @@ func TestAFailedOpenLeavesNothing(t *testing.T) {
 
 func openOnHost(t testing.TB, own int) *addon {
 	m := testMesh(own, "")
-	d, err := openDevice(deviceConfig{Config{Port: 51820}, nstest.New(t).Host("n").Path(), newIdentity([]byte{0}, m.name).privateKey(), slog.New(slog.DiscardHandler)})
+	d, err := openDevice(deviceConfig{
+		Config{Port: 51820},
+		nstest.New(t).Host("n").Path(),
+		newIdentity([]byte{0}, m.name).privateKey(),
+		slog.New(slog.DiscardHandler),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -324,10 +338,12 @@ func TestTheDeviceHasWhatWasPlanned(t *testing.T) {
 	mustApply(t, a, nodes, true)
 	mustApply(t, a, nodes[1:900], true)
 	if u, ok := a.device.(*userspaceDevice); ok {
-		if text, err := u.engine.IpcGet(); strings.Count(text, "allowed_ip=") != 898 || strings.Count(text, "public_key=") != 2 {
+		text, err := u.engine.IpcGet()
+		if strings.Count(text, "allowed_ip=") != 898 || strings.Count(text, "public_key=") != 2 {
 			t.Errorf("the device has %s, %v", text, err)
 		}
-	} else if found, err := a.device.repair(true); err != nil || len(found.peers) != 2 || !maps.Equal(found.routes, a.mesh.have.routes) {
+	} else if found, err := a.device.repair(true); err != nil || len(found.peers) != 2 ||
+		!maps.Equal(found.routes, a.mesh.have.routes) {
 		t.Errorf("the device has %v, %v", found, err)
 	}
 }

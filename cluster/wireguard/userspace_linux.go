@@ -28,8 +28,8 @@ type userspaceDevice struct {
 	index   uint32
 }
 
-// quietTUN tells wireguard-go only of the MTU, up to which it pads. Left to watch the link, it would look for it, and open its
-// sockets again, on threads outside the machine's namespace.
+// quietTUN tells wireguard-go only of the MTU, up to which it pads. Left to watch the link, it would look for it, and
+// open its sockets again, on threads outside the machine's namespace.
 type quietTUN struct {
 	tun.Device
 	mtu atomic.Uint32
@@ -60,8 +60,8 @@ func (t *quietTUN) Close() error {
 	return t.Device.Close()
 }
 
-// fragmentingBind is for a path that is narrower than the link. The kernel refuses a batch of packets that are too large for it, but
-// fragments single ones.
+// fragmentingBind is for a path that is narrower than the link. The kernel refuses a batch of packets that are too
+// large for it, but fragments single ones.
 type fragmentingBind struct{ conn.Bind }
 
 func (b fragmentingBind) Send(packets [][]byte, to conn.Endpoint) error {
@@ -107,7 +107,10 @@ func (u *userspaceDevice) open() error {
 		// Its errors are of single packets, such as one for a worker that has not called yet.
 		debug := func(format string, args ...any) { u.log.Debug("wireguard-go", "error", fmt.Sprintf(format, args...)) }
 		u.tun = &quietTUN{Device: t, events: make(chan tun.Event, 1)}
-		u.engine = wg.NewDevice(u.tun, fragmentingBind{conn.NewStdNetBind()}, &wg.Logger{Verbosef: wg.DiscardLogf, Errorf: debug})
+		u.engine = wg.NewDevice(u.tun, fragmentingBind{conn.NewStdNetBind()}, &wg.Logger{
+			Verbosef: wg.DiscardLogf,
+			Errorf:   debug,
+		})
 		if err := u.engine.IpcSet(fmt.Sprintf("private_key=%x\nlisten_port=%d\n", u.key[:], u.Port)); err != nil {
 			return err
 		}

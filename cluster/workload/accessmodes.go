@@ -7,7 +7,8 @@ import (
 	"strings"
 )
 
-// AccessModes is a set of ways to share a volume. The empty set stands for ReadWriteOnce. As text it is the names, with commas.
+// AccessModes is a set of ways to share a volume. The empty set stands for ReadWriteOnce. As text it is the names, with
+// commas.
 type AccessModes uint8
 
 // The access modes. As in Kubernetes, they say who may mount a volume, and do not make it read-only.

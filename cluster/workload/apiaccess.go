@@ -10,14 +10,17 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// APIAccess is what a pod gets from Kubernetes' API. It has an effect only on a node with the addon of package cluster/apiserver/podtoken.
+// APIAccess is what a pod gets from Kubernetes' API. It has an effect only on a node with the addon of package
+// cluster/apiserver/podtoken.
 type APIAccess struct {
-	// MountToken says whether the containers have /var/run/secrets/kubernetes.io/serviceaccount. Default: unless its account says no.
+	// MountToken says whether the containers have /var/run/secrets/kubernetes.io/serviceaccount. Default: unless its
+	// account says no.
 	MountToken *bool     `json:"mountToken,omitempty"`
 	Files      []APIFile `json:"files,omitempty"`
 }
 
-// APIFile is a token of the pod's ServiceAccount or, with Bundle or Signer, has the certificates of ClusterTrustBundles.
+// APIFile is a token of the pod's ServiceAccount or, with Bundle or Signer, has the certificates of
+// ClusterTrustBundles.
 type APIFile struct {
 	Volume string `json:"volume"`         // one of Pod.Volumes that is empty or has Files; required
 	Path   string `json:"path"`           // within it; required
@@ -26,7 +29,8 @@ type APIFile struct {
 	Audience string        `json:"audience,omitempty"` // default: the API
 	Lifetime time.Duration `json:"lifetime,omitempty"` // of each token, from 10 min; default 1 h
 
-	// Bundle names one. Signer takes those of its bundles that Selector matches. Unless Optional, the pod waits until there is one.
+	// Bundle names one. Signer takes those of its bundles that Selector matches. Unless Optional, the pod waits until
+	// there is one.
 	Bundle   string                 `json:"bundle,omitempty"`
 	Signer   string                 `json:"signer,omitempty"`
 	Selector *clusterparts.Selector `json:"selector,omitempty"`
@@ -53,14 +57,18 @@ func (v *validator) checkAPIFile(at string, f APIFile) {
 	if f.Lifetime != 0 && f.Lifetime < 10*time.Minute {
 		v.Addf(at+"lifetime", "is %v; must be at least 10m", f.Lifetime)
 	}
-	if countTrue(f.Audience != "" || f.Lifetime != 0, f.Bundle != "", f.Signer != "") > 1 || f.Selector != nil && f.Signer == "" {
-		v.Add(strings.TrimSuffix(at, "."), "must be for only one of a token, a bundle by its name, and a signer with its selector")
+	if countTrue(f.Audience != "" || f.Lifetime != 0, f.Bundle != "", f.Signer != "") > 1 ||
+		f.Selector != nil && f.Signer == "" {
+		v.Add(strings.TrimSuffix(at, "."),
+			"must be for only one of a token, a bundle by its name, and a signer with its selector")
 	}
 }
 
 // needsTokens reports whether a field that the reader has marked as unread takes effect with Runtime.Tokens.
 func needsTokens(path string) bool {
-	ends := []string{"spec.serviceAccountName", "spec.automountServiceAccountToken", "].serviceAccountToken", "].clusterTrustBundle"}
+	ends := []string{
+		"spec.serviceAccountName", "spec.automountServiceAccountToken", "].serviceAccountToken", "].clusterTrustBundle",
+	}
 	return slices.ContainsFunc(ends, func(end string) bool { return strings.HasSuffix(path, end) })
 }
 
@@ -88,24 +96,34 @@ func (r volumeReader) readAPIFile(projection jsonObject, mode *int) {
 func (f *APIFile) takeSource(kind string, source jsonObject) {
 	f.Path = source.takeString("path")
 	if kind == "serviceAccountToken" {
-		f.Audience, f.Lifetime = source.takeString("audience"), time.Duration(source.takeInt("expirationSeconds", 0, 600, 1<<31-1))*time.Second
+		f.Audience = source.takeString("audience")
+		f.Lifetime = time.Duration(source.takeInt("expirationSeconds", 0, 600, 1<<31-1)) * time.Second
 	} else {
 		f.Signer = source.takeString("signerName")
 		if f.Signer == "" {
 			source.requireFields("name")
 		}
-		f.Bundle, f.Selector, f.Optional = source.takeString("name"), source.takeSelector("labelSelector"), source.takeBool("optional")
+		f.Bundle = source.takeString("name")
+		f.Selector = source.takeSelector("labelSelector")
+		f.Optional = source.takeBool("optional")
 	}
 }
 
 // addSources is the inverse of readAPIFile.
 func (a APIAccess) addSources(projected sparse, volume string) sparse {
 	for _, f := range a.Files {
-		kind, source := "serviceAccountToken", sparse{"audience": f.Audience, "expirationSeconds": roundUpToSeconds(f.Lifetime)}
+		kind := "serviceAccountToken"
+		source := sparse{"audience": f.Audience, "expirationSeconds": roundUpToSeconds(f.Lifetime)}
 		if f.Volume != volume {
 			continue
 		} else if f.Bundle != "" || f.Signer != "" {
-			kind, source = "clusterTrustBundle", sparse{"name": f.Bundle, "signerName": f.Signer, "labelSelector": f.Selector, "optional": f.Optional}
+			kind = "clusterTrustBundle"
+			source = sparse{
+				"name":          f.Bundle,
+				"signerName":    f.Signer,
+				"labelSelector": f.Selector,
+				"optional":      f.Optional,
+			}
 		}
 		source["path"] = f.Path
 		if f.Mode != nil {

@@ -11,7 +11,8 @@ func TestAPIAccessIsReadAndExported(t *testing.T) {
 	  {serviceAccountToken: {path: t, audience: vault, expirationSeconds: 600}}, {clusterTrustBundle: {path: b, name: roots, optional: true}}]}}]`, "image: web")
 	s := convertText(t, text)
 	want := APIAccess{MountToken: new(true), Files: []APIFile{
-		{Volume: "v", Path: "t", Audience: "vault", Lifetime: 10 * time.Minute}, {Volume: "v", Path: "b", Bundle: "roots", Optional: true},
+		{Volume: "v", Path: "t", Audience: "vault", Lifetime: 10 * time.Minute},
+		{Volume: "v", Path: "b", Bundle: "roots", Optional: true},
 	}}
 	expectSameJSON(t, "read", s.Pod.API, want)
 	expectSameJSON(t, "unread", listUnread(t, Runtime{Containers: true, Tokens: true}, text), "")
@@ -37,13 +38,19 @@ func TestAPIAccessIsReadAndExported(t *testing.T) {
 
 // Earlier releases have stored such rows.
 func TestAFaultyTokenSourceRefusesOnlyAWrite(t *testing.T) {
-	for field, source := range map[string]string{"expirationSeconds": "{path: t, expirationSeconds: 60}", "path": "{path: /t}"} {
-		volumes := "volumes: [{name: v, projected: {sources: [{serviceAccountToken: " + source + "}, {configMap: {name: c}}]}}]"
-		s, err := FromManifest(yamlToJSON(t, manifestText("Deployment", "", "initContainers: [{name: i, image: i}], "+volumes, "image: web")))
+	for field, source := range map[string]string{
+		"expirationSeconds": "{path: t, expirationSeconds: 60}",
+		"path":              "{path: /t}",
+	} {
+		volumes := "volumes: [{name: v, projected: {sources: [{serviceAccountToken: " + source +
+			"}, {configMap: {name: c}}]}}]"
+		s, err := FromManifest(yamlToJSON(t,
+			manifestText("Deployment", "", "initContainers: [{name: i, image: i}], "+volumes, "image: web")))
 		if err != nil || len(s.Pod.Init) != 1 || len(s.Pod.Volumes) != 1 || s.Pod.API.Files != nil {
 			t.Errorf("%s is read as %s, %v", source, encodeTree(s.Pod), err)
 		}
-		if faults := s.nearMisses(); len(faults) != 1 || !strings.HasSuffix(faults[0].Path, "sources[0].serviceAccountToken."+field) {
+		faults := s.nearMisses()
+		if len(faults) != 1 || !strings.HasSuffix(faults[0].Path, "sources[0].serviceAccountToken."+field) {
 			t.Errorf("%s has the faults %v", source, faults)
 		}
 	}

@@ -7,22 +7,22 @@ import (
 	"time"
 )
 
-// Autoscale sets the number of a set's pods from their use of CPU and memory, or from numbers that the application reports ([Table.Report],
-// [Pods.ReportMetric]), by the algorithm of Kubernetes' HorizontalPodAutoscaler.
+// Autoscale sets the number of a set's pods from their use of CPU and memory, or from numbers that the application
+// reports ([Table.Report], [Pods.ReportMetric]), by the algorithm of Kubernetes' HorizontalPodAutoscaler.
 type Autoscale struct {
-	// Min and Max bound the replicas. Max is required. With Min 0 the set can scale to zero while it has a number for the
-	// whole set, and comes back when that rises. The pods' own numbers never lead below 1.
+	// Min and Max bound the replicas. Max is required. With Min 0 the set can scale to zero while it has a number for
+	// the whole set, and comes back when that rises. The pods' own numbers never lead below 1.
 	Min int `json:"min,omitempty"`
 	Max int `json:"max"`
-	// Targets has at least one target. The one that needs the most pods decides. While one of them has no reading, the set
-	// does not shrink.
+	// Targets has at least one target. The one that needs the most pods decides. While one of them has no reading, the
+	// set does not shrink.
 	Targets []Target `json:"targets"`
 	// Period is the time between two evaluations. Default 15 s; at least 100 ms.
 	Period time.Duration `json:"period,omitempty"`
 	// MaxAge is how long a reading counts, by the clocks of its reporter and of the leader. Default 2 min.
 	MaxAge time.Duration `json:"maxAge,omitempty"`
-	// Up defaults to no window, and to 4 pods or 100 % per 15 s, whichever is more. Down defaults to a window of 5 min, and to
-	// 100 % per 15 s.
+	// Up defaults to no window, and to 4 pods or 100 % per 15 s, whichever is more. Down defaults to a window of 5 min,
+	// and to 100 % per 15 s.
 	Up   ScalingRules `json:"up,omitzero"`
 	Down ScalingRules `json:"down,omitzero"`
 }
@@ -36,11 +36,11 @@ type Target struct {
 	PerPod float64 `json:"perPod,omitempty"`
 	// Value is the target for the set's number itself, such as a latency.
 	Value float64 `json:"value,omitempty"`
-	// Measured takes the pods' numbers from their [Usage]: "cpu" in millicores, "memory" in bytes. It needs PerPod. A number that is
-	// reported for a pod or for the set counts instead.
+	// Measured takes the pods' numbers from their [Usage]: "cpu" in millicores, "memory" in bytes. It needs PerPod. A
+	// number that is reported for a pod or for the set counts instead.
 	Measured bool `json:"measured,omitempty"`
-	// Utilization is the target for the pods' average in percent of their request for Metric, which they must have. "cpu" and "memory"
-	// are measured then.
+	// Utilization is the target for the pods' average in percent of their request for Metric, which they must have.
+	// "cpu" and "memory" are measured then.
 	Utilization int `json:"utilization,omitempty"`
 
 	request      float64 // that Utilization is of
@@ -49,7 +49,8 @@ type Target struct {
 
 // ScalingRules limit autoscaling in one direction.
 type ScalingRules struct {
-	// Window is the stabilization window, at most 1 h: the set moves only as far as all evaluations in it agree. Negative: none.
+	// Window is the stabilization window, at most 1 h: the set moves only as far as all evaluations in it agree.
+	// Negative: none.
 	Window time.Duration `json:"window,omitempty"`
 	// Tolerance is the fraction by which a metric may miss its target without effect. Default 0.1; negative: none.
 	Tolerance float64 `json:"tolerance,omitempty"`
@@ -233,8 +234,8 @@ func (r *plan) allowedStep(rules ScalingRules, current, sign int) int {
 	return slices.Max(steps)
 }
 
-// proposeReplicas returns how many pods would meet a target, or -1 and false if there is no reading. It compares with the pods that
-// are wanted, since those that exist come and go during a rollout.
+// proposeReplicas returns how many pods would meet a target, or -1 and false if there is no reading. It compares with
+// the pods that are wanted, since those that exist come and go during a rollout.
 func (r *plan) proposeReplicas(t Target, current int, tolerated func(ratio float64) bool) (int, bool) {
 	if t.Utilization > 0 {
 		t.request = float64(r.set.Pod.Requests[t.Metric])
@@ -266,8 +267,11 @@ func keepDirection(wanted, current int, ratio float64) int {
 	return max(wanted, current)
 }
 
-// proposeFromPods assumes of pods without a reading whatever argues against the change, so that it errs on the side of none.
-func (r *plan) proposeFromPods(t Target, readings map[string]float64, current int, tolerated func(float64) bool) (int, bool) {
+// proposeFromPods assumes of pods without a reading whatever argues against the change, so that it errs on the side of
+// none.
+func (r *plan) proposeFromPods(
+	t Target, readings map[string]float64, current int, tolerated func(float64) bool,
+) (int, bool) {
 	var sum, counted, missing, starting float64
 	r.pods.active.Scan(func(number int) bool {
 		p := r.pods.byNumber[number]
@@ -301,10 +305,12 @@ func (r *plan) proposeFromPods(t Target, readings map[string]float64, current in
 	return keepDirection(wanted, current, ratio), true
 }
 
-// cpuStartup is how long a pod that is not ready may be busy with its own start, so that its "cpu" says nothing about the load.
+// cpuStartup is how long a pod that is not ready may be busy with its own start, so that its "cpu" says nothing about
+// the load.
 const cpuStartup = 5 * time.Minute
 
-// usageRatio compares the average of some pods with the target. For a utilization and a manifest it rounds as Kubernetes does.
+// usageRatio compares the average of some pods with the target. For a utilization and a manifest it rounds as
+// Kubernetes does.
 func (t Target) usageRatio(sum, pods float64) float64 {
 	if t.Utilization > 0 {
 		return math.Floor(sum*100/(pods*t.request)) / float64(t.Utilization)

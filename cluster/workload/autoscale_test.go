@@ -8,7 +8,10 @@ import (
 )
 
 func TestPodsOwnNumbersNeverLeadToZero(t *testing.T) {
-	m := newModelCluster(t, 1, Set{Replicas: 2, Autoscale: &Autoscale{Max: 9, Targets: []Target{{Metric: "requests", PerPod: 10}}}})
+	m := newModelCluster(t, 1, Set{
+		Replicas:  2,
+		Autoscale: &Autoscale{Max: 9, Targets: []Target{{Metric: "requests", PerPod: 10}}},
+	})
 	for range 30 {
 		m.runAtOnce()
 		m.in.Readings = map[string]Readings{"requests": {Pods: map[string]float64{}}}
@@ -77,7 +80,8 @@ func (l *upgradeLab) expectPodsAndClaims(after string, want int) {
 }
 
 func TestASetKeepsItsPodsAndClaimsWithoutItsAutoscaler(t *testing.T) {
-	const spec = "podManagementPolicy: Parallel, persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}, " + claimTemplateText
+	const spec = "podManagementPolicy: Parallel, persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}, " +
+		claimTemplateText
 	for name, replicas := range map[string]string{"without replicas": "", "with replicas": ", replicas: 1"} {
 		inUpgradeLab(t, name, manifestPrefix, func(l *upgradeLab) {
 			l.leadWith(FromManifest)
@@ -89,7 +93,8 @@ func TestASetKeepsItsPodsAndClaimsWithoutItsAutoscaler(t *testing.T) {
 			l.check(l.Manifests.Delete(l.Context(), autoscalerKey))
 			l.leadWith(FromManifest)
 			l.expectPodsAndClaims("the deletion and a new leader", 4)
-			if unread := strings.Join(l.status(databaseKey).Unread, " "); strings.Contains(unread, "spec.replicas") != (replicas != "") {
+			unread := strings.Join(l.status(databaseKey).Unread, " ")
+			if strings.Contains(unread, "spec.replicas") != (replicas != "") {
 				l.Errorf("unread: %s", unread)
 			}
 			if replicas != "" {
@@ -108,7 +113,8 @@ func TestASetKeepsItsPodsAndClaimsWithoutItsAutoscaler(t *testing.T) {
 }
 
 func TestASlipInTheTargetGivesReplicasNoEffect(t *testing.T) {
-	const spec = "podManagementPolicy: Parallel, persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}, replicas: 1, " + claimTemplateText
+	const spec = "podManagementPolicy: Parallel, persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}, replicas: 1, " +
+		claimTemplateText
 	inUpgradeLab(t, "", manifestPrefix, func(l *upgradeLab) {
 		l.leadWith(FromManifest)
 		l.putAutoscaler("web")
@@ -120,7 +126,8 @@ func TestASlipInTheTargetGivesReplicasNoEffect(t *testing.T) {
 		l.expectPodsAndClaims("an update with a slip", 4)
 		l.put("StatefulSet", spec, "web:3")
 		l.expectPodsAndClaims("another update", 4)
-		if unread := strings.Join(l.status(databaseKey).Unread, " "); !strings.Contains(unread, autoscalerKey+" has no target") {
+		unread := strings.Join(l.status(databaseKey).Unread, " ")
+		if !strings.Contains(unread, autoscalerKey+" has no target") {
 			l.Errorf("unread: %s", unread)
 		}
 		l.check(l.Manifests.Delete(l.Context(), autoscalerKey))
@@ -138,7 +145,8 @@ func TestAutoscalerWithoutATargetSaysSo(t *testing.T) {
 			s, err := l.Manifests.Wait(l.Context(), autoscalerKey)
 			_, failed := errors.AsType[*StateError](err)
 			listed, _ := Statuses(l.store).Get(l.Context(), manifestPrefix+autoscalerKey)
-			if s.State != want || (s.Kind != "") != failed || failed != (want == Stalled) || strings.Contains(listed.Value.Message, databaseKey) != failed {
+			if s.State != want || (s.Kind != "") != failed || failed != (want == Stalled) ||
+				strings.Contains(listed.Value.Message, databaseKey) != failed {
 				l.Fatalf("%v, %+v; listed as %+v", err, s, listed.Value)
 			}
 		}

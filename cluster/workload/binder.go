@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// binder binds the claims that do not wait for a pod, releases the volumes of deleted claims, and ends attachments that no pod needs.
-// Its caches only tell it where to look: each decision is made again in its transaction.
+// binder binds the claims that do not wait for a pod, releases the volumes of deleted claims, and ends attachments that
+// no pod needs. Its caches only tell it where to look: each decision is made again in its transaction.
 type binder struct {
 	*Env
 	claims  *table.Cache[Claim]
@@ -36,7 +36,10 @@ func bindClaims(ctx context.Context, env *Env) (err error) {
 			_ = closeCache() // it never fails
 		}
 	}()
-	ofClaim := table.Index[PersistentVolume]{Name: byClaim, Keys: func(v PersistentVolume) []string { return listUnlessEmpty(v.Status.Claim) }}
+	ofClaim := table.Index[PersistentVolume]{
+		Name: byClaim,
+		Keys: func(v PersistentVolume) []string { return listUnlessEmpty(v.Status.Claim) },
+	}
 	b := &binder{Env: env, claims: cachesOf(env).claims}
 	b.volumes = openCacheUnlessFailed(ctx, table.New(env.Store, volumePrefix, ofClaim), &closers, &err)
 	b.classes = openCacheUnlessFailed(ctx, env.StorageClasses, &closers, &err)
@@ -44,7 +47,13 @@ func bindClaims(ctx context.Context, env *Env) (err error) {
 		return err
 	}
 	config := func(also ...func(context.Context, func(string)) error) table.ReconcileConfig {
-		return table.ReconcileConfig{Held: env.Held, Workers: 4, MaxBackoff: 5 * time.Second, Logger: env.Logger, Also: also}
+		return table.ReconcileConfig{
+			Held:       env.Held,
+			Workers:    4,
+			MaxBackoff: 5 * time.Second,
+			Logger:     env.Logger,
+			Also:       also,
+		}
 	}
 	// The volumes of a claim are looked at with it, so that one watch of the pods serves both.
 	g, ctx := errgroup.WithContext(ctx)
@@ -108,7 +117,8 @@ func (b *binder) bind(ctx context.Context, rows ...table.Row[Claim]) (again time
 	}
 	classes, volumes := valuesOf(b.classes), valuesOf(b.volumes)
 	for _, row := range rows {
-		if plan := planBinding(row.Value, classes, volumes, nil); plan.volume == "" && !plan.provision && plan.waitingStatus() == row.Value.Status {
+		plan := planBinding(row.Value, classes, volumes, nil)
+		if plan.volume == "" && !plan.provision && plan.waitingStatus() == row.Value.Status {
 			continue
 		}
 		_, failed := b.Store.Update(ctx, func(tx *raftstore.Tx) error {
@@ -162,7 +172,8 @@ func (b *binder) reconcileVolume(ctx context.Context, name string) (_ time.Durat
 }
 
 func (b *binder) tendVolume(ctx context.Context, row table.Row[PersistentVolume]) error {
-	if err := errors.Join(b.PodCache.WaitRevision(ctx, row.Revision), b.claims.WaitRevision(ctx, row.Revision)); err != nil {
+	if err := errors.Join(b.PodCache.WaitRevision(ctx, row.Revision),
+		b.claims.WaitRevision(ctx, row.Revision)); err != nil {
 		return err
 	}
 	s := row.Value.Status
@@ -174,7 +185,8 @@ func (b *binder) tendVolume(ctx context.Context, row table.Row[PersistentVolume]
 		}
 	}
 	claim, _ := b.claims.Get(s.Claim)
-	if len(idle) == 0 && (s.Phase == VolumeAvailable || s.Phase == VolumeReleased && !s.Removed || s.Phase == VolumeBound && claim.Value.Status.Volume == row.Key) {
+	if len(idle) == 0 && (s.Phase == VolumeAvailable || s.Phase == VolumeReleased && !s.Removed ||
+		s.Phase == VolumeBound && claim.Value.Status.Volume == row.Key) {
 		return nil
 	}
 	_, err := b.Store.Update(ctx, func(tx *raftstore.Tx) error {
@@ -200,7 +212,9 @@ func (b *binder) tendVolumeTx(tx *raftstore.Tx, v PersistentVolume, idle []strin
 			a.Detaching, changed = true, true
 		}
 	}
-	s.Attachments = slices.DeleteFunc(s.Attachments, func(a VolumeAttachment) bool { return a.Detaching && a.NodeID == "" })
+	s.Attachments = slices.DeleteFunc(s.Attachments, func(a VolumeAttachment) bool {
+		return a.Detaching && a.NodeID == ""
+	})
 	isAbandoned := false
 	if s.Phase == VolumeDeleting && v.Node != "" && (v.Handle != "" || !v.IsCSI()) {
 		_, exists := readNodeTx(tx, v.Node)

@@ -15,7 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// storageWorld plays the users, the scheduler, the nodes and the drivers around the binder. Many of its moves are refused.
+// storageWorld plays the users, the scheduler, the nodes and the drivers around the binder. Many of its moves are
+// refused.
 type storageWorld struct {
 	*upgradeLab
 	random *rand.Rand
@@ -36,15 +37,28 @@ func (w storageWorld) move() {
 	}
 	switch w.random.IntN(16) {
 	case 0, 1:
-		w.Claims.Put(ctx, "default/"+claim, Claim{Class: class, Size: size, Modes: modes, Volume: w.pick("", "", "", name)})
+		w.Claims.Put(ctx, "default/"+claim, Claim{
+			Class:  class,
+			Size:   size,
+			Modes:  modes,
+			Volume: w.pick("", "", "", name),
+		})
 	case 2:
 		w.Claims.Delete(ctx, "default/"+claim)
 	case 3:
 		w.PersistentVolumes.Put(ctx, w.pick("static", "spare"), PersistentVolume{
-			Class: class, Size: size, Modes: modes, Driver: "disks", Handle: w.pick("x", "y"), DeleteWithClaim: w.random.IntN(2) == 0,
+			Class:           class,
+			Size:            size,
+			Modes:           modes,
+			Driver:          "disks",
+			Handle:          w.pick("x", "y"),
+			DeleteWithClaim: w.random.IntN(2) == 0,
 		})
 	case 4:
-		w.PersistentVolumes.Update(ctx, name, func(v *PersistentVolume) error { v.Claim = w.pick("", "default/"+claim); return nil })
+		w.PersistentVolumes.Update(ctx, name, func(v *PersistentVolume) error {
+			v.Claim = w.pick("", "default/"+claim)
+			return nil
+		})
 	case 5:
 		if w.random.IntN(3) == 0 {
 			w.PersistentVolumes.Delete(ctx, name)
@@ -84,7 +98,9 @@ func (w storageWorld) driveVolume(name string) {
 		if v.Handle == "" {
 			v.Handle, v.Node = name, ""
 		}
-		s.Size, s.Attachments = v.Size, slices.DeleteFunc(s.Attachments, func(a VolumeAttachment) bool { return a.Detaching })
+		s.Size, s.Attachments = v.Size, slices.DeleteFunc(s.Attachments, func(a VolumeAttachment) bool {
+			return a.Detaching
+		})
 		for i, a := range s.Attachments {
 			s.Attachments[i].Attached, s.Attachments[i].Revocable = a.NodeID != "", false
 		}
@@ -136,7 +152,8 @@ func (s storageState) findFault() string {
 	}
 	for key, c := range s.claims {
 		v := s.volumes[c.Status.Volume]
-		if c.Status.Volume != "" && (v.Status.Phase != VolumeBound || v.Status.Claim != key || v.Size < c.Size || v.Status.Modes != c.Modes) {
+		if c.Status.Volume != "" &&
+			(v.Status.Phase != VolumeBound || v.Status.Claim != key || v.Size < c.Size || v.Status.Modes != c.Modes) {
 			return key + " has a volume that is not its own, or does not fit"
 		}
 	}
@@ -154,9 +171,14 @@ func TestStorageStaysSoundWhateverIsDone(t *testing.T) {
 		inUpgradeLab(t, fmt.Sprint(seed), manifestPrefix, func(l *upgradeLab) {
 			w, ctx := storageWorld{l, rand.New(rand.NewPCG(seed, 0))}, l.Context()
 			for _, node := range []string{"n1", "n2"} {
-				l.check(l.store.Put(ctx, schema.Nodes+node, fmt.Appendf(nil, `{"labels":{%q:"true"},"status":{"state":"Up"}}`, LabelCSIDriver+"disks")))
+				l.check(l.store.Put(ctx, schema.Nodes+node,
+					fmt.Appendf(nil, `{"labels":{%q:"true"},"status":{"state":"Up"}}`, LabelCSIDriver+"disks")))
 			}
-			for name, class := range map[string]StorageClass{"late": {}, "now": {Immediate: true}, "kept": {Retain: true}} {
+			for name, class := range map[string]StorageClass{
+				"late": {},
+				"now":  {Immediate: true},
+				"kept": {Retain: true},
+			} {
 				class.Provisioner, class.Expandable = "disks", true
 				l.check(l.StorageClasses.Put(ctx, name, class))
 			}
@@ -195,7 +217,8 @@ func TestStorageStaysSoundWhateverIsDone(t *testing.T) {
 			}
 			state := w.readState()
 			for _, v := range state.volumes {
-				if s := v.Status; len(s.Attachments) > 0 || s.Removed || s.Phase != VolumeAvailable && s.Phase != VolumeReleased {
+				s := v.Status
+				if len(s.Attachments) > 0 || s.Removed || s.Phase != VolumeAvailable && s.Phase != VolumeReleased {
 					l.Errorf("in the end there is %+v", v)
 				}
 			}
@@ -212,7 +235,8 @@ func TestVolumeStaysBoundToAClaimThatCannotBeRead(t *testing.T) {
 		l.check(l.PersistentVolumes.Put(l.Context(), "v", PersistentVolume{Size: 1, Path: "/v"}))
 		l.check(l.Claims.Put(l.Context(), "default/a", Claim{}))
 		l.settle()
-		l.check(l.store.Put(l.Context(), claimPrefix+"default/a", []byte(`{"modes":"OfALaterVersion","status":{"volume":"v"}}`)))
+		l.check(l.store.Put(l.Context(), claimPrefix+"default/a",
+			[]byte(`{"modes":"OfALaterVersion","status":{"volume":"v"}}`)))
 		l.leadWith(FromManifest)
 		if row, _ := l.PersistentVolumes.Get(l.Context(), "v"); row.Value.Status.Phase != VolumeBound {
 			l.Errorf("the volume is %s", row.Value.Status.Phase)
@@ -225,7 +249,8 @@ func TestPodThatIsQuickerThanTheBinderGetsNoDirectoryInPlaceOfAVolume(t *testing
 		l.check(l.PersistentVolumes.Put(l.Context(), "v", PersistentVolume{Size: 1, Path: "/v", Node: "n2"}))
 		l.check(l.Claims.Put(l.Context(), "default/a", Claim{}))
 		l.check(l.Pods.Put(l.Context(), "default/p", Pod{Claims: []string{"a"}}))
-		if _, err := l.Pods.Bind(l.Context(), scheduler.Placement{Pod: scheduler.ParseRef("default/p"), Node: "n1"}); err == nil {
+		_, err := l.Pods.Bind(l.Context(), scheduler.Placement{Pod: scheduler.ParseRef("default/p"), Node: "n1"})
+		if err == nil {
 			l.Error("the pod is placed away from the volume that fits its claim")
 		}
 		l.check(l.Pods.Bind(l.Context(), scheduler.Placement{Pod: scheduler.ParseRef("default/p"), Node: "n2"}))
@@ -258,7 +283,8 @@ func TestSetOfAnEarlierReleaseKeepsItsClaimTemplates(t *testing.T) {
 			l.Errorf("the templates are %+v", row.Value.Claims)
 		}
 		for _, change := range [][2]string{{"1Ki", "2Ki"}, {"name: data", "name: wal"}} {
-			l.refusedAt("claims")(l.Sets.Put(l.Context(), "default/web", read(strings.Replace(spec, change[0], change[1], 1))))
+			l.refusedAt("claims")(l.Sets.Put(l.Context(),
+				"default/web", read(strings.Replace(spec, change[0], change[1], 1))))
 		}
 		fromGo := stored
 		fromGo.Manifest, fromGo.Claims = nil, read(spec).Claims
@@ -274,7 +300,9 @@ func FuzzStorageManifests(f *testing.F) {
 		"storageClassName: a, persistentVolumeReclaimPolicy: Delete, csi: {driver: a.b, volumeHandle: c, nodeStageSecretRef: {name: a, namespace: b}}",
 	} {
 		f.Add(
-			[]byte(yamlToJSON(f, "{apiVersion: v1, kind: PersistentVolume, metadata: {name: v, labels: {a: b}}, spec: {"+modes+volume+"}}")),
+			[]byte(yamlToJSON(f,
+				"{apiVersion: v1, kind: PersistentVolume, metadata: {name: v, labels: {a: b}}, spec: {"+
+					modes+volume+"}}")),
 			[]byte(yamlToJSON(f, `{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: a}, provisioner: a.b, mountOptions: [ro],
 				allowedTopologies: [{matchLabelExpressions: [{key: a, values: [b]}]}]}`)),
 			[]byte(yamlToJSON(f, `{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: a},
@@ -288,11 +316,14 @@ func FuzzStorageManifests(f *testing.F) {
 			return
 		}
 		v.Status.Phase = VolumeAvailable
-		b := planBinding(c, []StorageClass{class}, []PersistentVolume{v}, func([]scheduler.NodeTerm) bool { return true })
+		b := planBinding(c, []StorageClass{class}, []PersistentVolume{v}, func([]scheduler.NodeTerm) bool {
+			return true
+		})
 		switch {
 		case countTrue(b.volume != "", b.provision, b.obstacle != "") != 1:
 			t.Errorf("a pod is being placed, and its claim gets %+v", b)
-		case b.volume != "" && (v.Size < c.Size || v.Claim != "" && v.Claim != c.Key() || c.Volume != "" && c.Volume != v.Name):
+		case b.volume != "" && (v.Size < c.Size || v.Claim != "" && v.Claim != c.Key() ||
+			c.Volume != "" && c.Volume != v.Name):
 			t.Errorf("%+v gets %+v", c, v)
 		case b.provision && c.Volume+c.Selector+c.Other != "":
 			t.Errorf("%+v gets empty storage", c)

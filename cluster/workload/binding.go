@@ -67,7 +67,8 @@ func planBinding(c Claim, classes []StorageClass, volumes []PersistentVolume, re
 
 // findClass makes up a class for a name that has no row.
 func findClass(name string, classes []StorageClass) (_ StorageClass, hasRow bool) {
-	if i := slices.IndexFunc(classes, func(c StorageClass) bool { return c.Name == name || name == "" && c.Default }); i >= 0 {
+	i := slices.IndexFunc(classes, func(c StorageClass) bool { return c.Name == name || name == "" && c.Default })
+	if i >= 0 {
 		return classes[i], true
 	}
 	switch name {
@@ -79,10 +80,12 @@ func findClass(name string, classes []StorageClass) (_ StorageClass, hasRow bool
 	return StorageClass{Name: name, Immediate: true}, false
 }
 
-// describeMisfit returns "" if a claim can have a volume that is meant for it. The class counts only if the claim names one.
+// describeMisfit returns "" if a claim can have a volume that is meant for it. The class counts only if the claim names
+// one.
 func describeMisfit(c Claim, v PersistentVolume) string {
 	s := v.Status
-	isAskedBack := s.Phase == VolumeReleased && s.Claim == c.Key() && c.Volume == v.Name && len(s.Attachments) == 0 && !s.Removed
+	isAskedBack := s.Phase == VolumeReleased && s.Claim == c.Key() && c.Volume == v.Name && len(s.Attachments) == 0 &&
+		!s.Removed
 	switch {
 	case s.Phase != VolumeAvailable && !isAskedBack:
 		return fmt.Sprintf("is %s, for the claim %s", s.Phase, s.Claim)
@@ -103,7 +106,8 @@ func findSmallestVolume(c Claim, class string, volumes []PersistentVolume, reach
 	var best PersistentVolume
 	for _, v := range volumes {
 		isBetter := best.Name == "" || cmp.Or(cmp.Compare(v.Size, best.Size), cmp.Compare(v.Name, best.Name)) < 0
-		if isBetter && v.Status.Phase == VolumeAvailable && v.Class == class && describeMisfit(c, v) == "" && selector.Matches(v.Labels) &&
+		if isBetter && v.Status.Phase == VolumeAvailable && v.Class == class && describeMisfit(c, v) == "" &&
+			selector.Matches(v.Labels) &&
 			(reaches == nil || reaches(v.ForScheduler().Nodes)) {
 			best = v
 		}
@@ -111,17 +115,19 @@ func findSmallestVolume(c Claim, class string, volumes []PersistentVolume, reach
 	return best.Name
 }
 
-// describeLack returns why no volume is made for a claim that none fits, or "". A class without a row is one of another cluster, whose
-// claims get directories, unless the operator has put volumes of that name.
+// describeLack returns why no volume is made for a claim that none fits, or "". A class without a row is one of another
+// cluster, whose claims get directories, unless the operator has put volumes of that name.
 func (b binding) describeLack(c Claim, volumes []PersistentVolume) string {
 	isOfClass := func(v PersistentVolume) bool { return v.Class == b.class.Name }
 	switch driver := b.class.driver(); {
 	case c.Selector != "":
 		return "no available volume fits it and matches its selector"
-	case b.class.Provisioner == NoProvisioner || !b.hasRow && driver == DirectoryDriver && c.Class != "" && slices.ContainsFunc(volumes, isOfClass):
+	case b.class.Provisioner == NoProvisioner ||
+		!b.hasRow && driver == DirectoryDriver && c.Class != "" && slices.ContainsFunc(volumes, isOfClass):
 		return fmt.Sprintf("no available volume of the class %q fits it", b.class.Name)
 	case driver == "":
-		return fmt.Sprintf("the class %s has the provisioner %s, which is no CSI driver", b.class.Name, b.class.Provisioner)
+		return fmt.Sprintf("the class %s has the provisioner %s, which is no CSI driver",
+			b.class.Name, b.class.Provisioner)
 	case c.Size > maxVolumeSize:
 		return fmt.Sprintf("a volume has at most %d bytes", int64(maxVolumeSize))
 	case c.Size == 0 && driver != DirectoryDriver:
@@ -138,8 +144,15 @@ func (b binding) isPlainDirectory() bool {
 // newVolume returns what is provisioned. node is "" if no pod is being placed.
 func (b binding) newVolume(name string, c Claim, node string) PersistentVolume {
 	v := PersistentVolume{
-		Name: name, Class: b.class.Name, Size: max(c.Size, 1), Modes: c.Modes, Claim: c.Key(), DeleteWithClaim: !b.class.Retain,
-		Node: node, Driver: b.class.driver(), Handle: name,
+		Name:            name,
+		Class:           b.class.Name,
+		Size:            max(c.Size, 1),
+		Modes:           c.Modes,
+		Claim:           c.Key(),
+		DeleteWithClaim: !b.class.Retain,
+		Node:            node,
+		Driver:          b.class.driver(),
+		Handle:          name,
 	}
 	if b.class.isCSI() {
 		v.Handle, v.Nodes, v.Attributes, v.MountOptions = "", b.class.Nodes, b.class.Parameters, b.class.MountOptions

@@ -17,15 +17,15 @@ import (
 // ErrBudget means that a disruption budget does not allow an eviction now.
 var ErrBudget = errors.New("workload: the disruption budget is exhausted")
 
-// Budget limits how many of the selected pods drains and rolling updates take away at once (PodDisruptionBudget). Preemption
-// respects it if it can. It does not limit scaling, deletion, or the loss of a node. One that allows nothing even while all its
-// pods are ready blocks drains, and lets an update take one pod at a time.
+// Budget limits how many of the selected pods drains and rolling updates take away at once (PodDisruptionBudget).
+// Preemption respects it if it can. It does not limit scaling, deletion, or the loss of a node. One that allows nothing
+// even while all its pods are ready blocks drains, and lets an update take one pod at a time.
 type Budget struct {
 	Namespace string                 `json:"namespace,omitempty"` // default: from the row's key
 	Name      string                 `json:"name,omitempty"`      // default: from the row's key
 	Selector  *clusterparts.Selector `json:"selector"`            // pods of the namespace; required
-	// Set one of MinAvailable and MaxUnavailable; with neither, no pod may be unavailable. Percentages are rounded up. They and
-	// MaxUnavailable refer to the replicas that the selected pods' sets want.
+	// Set one of MinAvailable and MaxUnavailable; with neither, no pod may be unavailable. Percentages are rounded up.
+	// They and MaxUnavailable refer to the replicas that the selected pods' sets want.
 	MinAvailable   Amount `json:"minAvailable,omitempty"`
 	MaxUnavailable Amount `json:"maxUnavailable,omitempty"`
 	// AlwaysEvictUnready lets a drain take running pods that are not ready even while the budget is not met.
@@ -61,8 +61,8 @@ func admitBudget(_ *raftstore.Tx, key string, _, b *Budget) error {
 	return b.Validate()
 }
 
-// budgetLedger counts the healthy pods of each budget. Drains and updates spend from the same ledger, so together they cannot
-// exceed a budget. It is safe for concurrent use.
+// budgetLedger counts the healthy pods of each budget. Drains and updates spend from the same ledger, so together they
+// cannot exceed a budget. It is safe for concurrent use.
 type budgetLedger struct {
 	allowances watch.Set[scheduler.Budget]
 	counts     watch.Set[budgetCounts]
@@ -75,7 +75,8 @@ type budgetLedger struct {
 	spent    map[string]uint64 // the placements that are about to be stopped, by pod
 	replicas map[string]int    // what Deployments and StatefulSets want, by owner
 	budgets  map[string]*budgetTally
-	// A budget is filed under one label that it requires, so a pod is compared only with the budgets that may select it.
+	// A budget is filed under one label that it requires, so a pod is compared only with the budgets that may select
+	// it.
 	podsByLabel    multiMap[scopedLabel, string]
 	budgetsByLabel multiMap[scopedLabel, *budgetTally]
 	budgetsByOwner multiMap[string, *budgetTally]
@@ -95,7 +96,15 @@ func (p *Pod) forBudgets() *countedPod {
 	if p == nil {
 		return nil
 	}
-	return &countedPod{p.Namespace, p.Owner, p.Labels, p.Status.Placement, p.isHealthy(), p.Finished(), p.Status.Phase == Running && p.Status.Stop == ""}
+	return &countedPod{
+		p.Namespace,
+		p.Owner,
+		p.Labels,
+		p.Status.Placement,
+		p.isHealthy(),
+		p.Finished(),
+		p.Status.Phase == Running && p.Status.Stop == "",
+	}
 }
 
 // scopedLabel is a label within a namespace. Every pod has the one with the empty key.
@@ -128,10 +137,15 @@ func (m multiMap[K, V]) setEntry(key K, value V, present bool) {
 func newBudgetLedger() *budgetLedger {
 	untilFirstBudget, noteBudget := context.WithCancel(context.Background())
 	return &budgetLedger{
-		untilFirstBudget: untilFirstBudget, noteBudget: noteBudget,
-		pods: map[string]*countedPod{}, spent: map[string]uint64{}, replicas: map[string]int{}, budgets: map[string]*budgetTally{},
-		podsByLabel: multiMap[scopedLabel, string]{}, budgetsByLabel: multiMap[scopedLabel, *budgetTally]{},
-		budgetsByOwner: multiMap[string, *budgetTally]{},
+		untilFirstBudget: untilFirstBudget,
+		noteBudget:       noteBudget,
+		pods:             map[string]*countedPod{},
+		spent:            map[string]uint64{},
+		replicas:         map[string]int{},
+		budgets:          map[string]*budgetTally{},
+		podsByLabel:      multiMap[scopedLabel, string]{},
+		budgetsByLabel:   multiMap[scopedLabel, *budgetTally]{},
+		budgetsByOwner:   multiMap[string, *budgetTally]{},
 	}
 }
 
@@ -272,7 +286,8 @@ func (l *budgetLedger) surplusOf(b *budgetTally) int { return l.surplusWith(b, b
 
 func (l *budgetLedger) surplusWith(b *budgetTally, healthy int) int {
 	expected := l.countExpected(b)
-	if percent, relative := b.MinAvailable.asPercent(); expected == 0 && (relative && percent > 0 || b.MinAvailable == 0) {
+	percent, relative := b.MinAvailable.asPercent()
+	if expected == 0 && (relative && percent > 0 || b.MinAvailable == 0) {
 		return 0 // as in Kubernetes, for sets that are scaled to zero
 	}
 	if b.MinAvailable != 0 {
@@ -281,8 +296,8 @@ func (l *budgetLedger) surplusWith(b *budgetTally, healthy int) int {
 	return healthy - max(expected-b.MaxUnavailable.resolve(expected, true), 0)
 }
 
-// pinnedBy returns the key of a budget of the pod that allows nothing even when all is well, or "". Its author wants no drain to move
-// the pod.
+// pinnedBy returns the key of a budget of the pod that allows nothing even when all is well, or "". Its author wants no
+// drain to move the pod.
 func (l *budgetLedger) pinnedBy(p *Pod) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -318,11 +333,13 @@ func (l *budgetLedger) publishAllowance(b *budgetTally) {
 	}
 	allowed := int32(max(counts.healthy-counts.needed, 0))
 	if old, ok := l.allowances.Get(b.Key()); !ok || old.Allowed != allowed {
-		l.allowances.Put(b.Key(), scheduler.Budget{Namespace: b.Namespace, Name: b.Name, Selector: b.Selector, Allowed: allowed}, 0)
+		l.allowances.Put(b.Key(),
+			scheduler.Budget{Namespace: b.Namespace, Name: b.Name, Selector: b.Selector, Allowed: allowed}, 0)
 	}
 }
 
-// spendOn counts a pod as disrupted, or returns the key of a budget that forbids it. Unless the pod is then stopped, call refundPod.
+// spendOn counts a pod as disrupted, or returns the key of a budget that forbids it. Unless the pod is then stopped,
+// call refundPod.
 func (l *budgetLedger) spendOn(asked *Pod, forUpdate bool) (exhausted string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -14,23 +14,26 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// Claim is storage that outlives the pods that use it (PersistentVolumeClaim). By default it is a directory on the node of
-// its first pod, and later pods are placed on that node: they wait while it is down. It is bound to a [PersistentVolume]
-// instead if one fits it, or if its [StorageClass] makes one. Once it is, only Size and Owner can change.
+// Claim is storage that outlives the pods that use it (PersistentVolumeClaim). By default it is a directory on the node
+// of its first pod, and later pods are placed on that node: they wait while it is down. It is bound to a
+// [PersistentVolume] instead if one fits it, or if its [StorageClass] makes one. Once it is, only Size and Owner can
+// change.
 type Claim struct {
 	Namespace string `json:"namespace,omitempty"` // default: from the row's key
 	Name      string `json:"name,omitempty"`      // default: from the row's key
 	// Shared means that the application's Run attaches the storage on any node. There is no directory, and the pods may
 	// move. It cannot change.
 	Shared bool `json:"shared,omitempty"`
-	// Class names a [StorageClass], or is [SizedClass] or [NoClass]. With any other name the claim waits for a volume of that class if
-	// there are any, and is a directory otherwise. Default: the default class, if there is one.
+	// Class names a [StorageClass], or is [SizedClass] or [NoClass]. With any other name the claim waits for a volume
+	// of that class if there are any, and is a directory otherwise. Default: the default class, if there is one.
 	Class string `json:"class,omitempty"`
 	// Size is in bytes. That of a directory is not limited. A larger one grows the volume, if its class is Expandable.
 	Size int64 `json:"size,omitempty"`
-	// Modes are those that its volume must have. A directory serves all, with the pods on its node. Default: ReadWriteOnce.
+	// Modes are those that its volume must have. A directory serves all, with the pods on its node. Default:
+	// ReadWriteOnce.
 	Modes AccessModes `json:"modes,omitempty"`
-	// Volume names the only volume that will do, and Selector, such as "tier=fast", has labels that it must match. Default: any.
+	// Volume names the only volume that will do, and Selector, such as "tier=fast", has labels that it must match.
+	// Default: any.
 	Volume   string `json:"volume,omitempty"`
 	Selector string `json:"selector,omitempty"`
 	// Other is something that it asks for and nothing here provides, such as "a data source". Its pods wait.
@@ -47,19 +50,23 @@ type Claim struct {
 type ClaimStatus struct {
 	Node     string `json:"node,omitempty"`     // that has the directory
 	Deleting bool   `json:"deleting,omitempty"` // that node removes the directory once no pod uses it, and then the row
-	// Provisioned means that the node has made the directory. If that is missing later, its data is lost, and pods wait for it.
+	// Provisioned means that the node has made the directory. If that is missing later, its data is lost, and pods wait
+	// for it.
 	Provisioned bool `json:"provisioned,omitempty"`
-	// New means that the node has yet to make the directory. A claim that an earlier version has placed has neither this nor Provisioned.
+	// New means that the node has yet to make the directory. A claim that an earlier version has placed has neither
+	// this nor Provisioned.
 	New bool `json:"new,omitempty"`
-	// Adopted means that the node has found the directory without a claim, as after a restore, and no pod has been placed with it since.
+	// Adopted means that the node has found the directory without a claim, as after a restore, and no pod has been
+	// placed with it since.
 	Adopted bool `json:"adopted,omitempty"`
-	// AlsoOn names, separated by commas, the other nodes that have found a directory for an adopted claim. Its pods wait while there are any.
+	// AlsoOn names, separated by commas, the other nodes that have found a directory for an adopted claim. Its pods
+	// wait while there are any.
 	AlsoOn string `json:"alsoOn,omitempty"`
 
 	// Volume is the [PersistentVolume] that it is bound to. Then it has no directory, and no Node.
 	Volume string `json:"volume,omitempty"`
-	// Class is the one that it was bound with, or the one with a row that it waits in. It is empty for a directory that was adopted, or
-	// placed by an earlier version.
+	// Class is the one that it was bound with, or the one with a row that it waits in. It is empty for a directory that
+	// was adopted, or placed by an earlier version.
 	Class string `json:"class,omitempty"`
 	// Message says why it cannot be bound.
 	Message string `json:"message,omitempty"`
@@ -125,8 +132,8 @@ func (v *validator) checkClaimTemplate(prefix string, c Claim, earlier []Claim) 
 	v.checkClaimChoice(prefix, c)
 }
 
-// keepStoredClaims is for a row of Tables.Sets that is put again from a manifest. Its templates cannot change, and an earlier version has
-// read less of them.
+// keepStoredClaims is for a row of Tables.Sets that is put again from a manifest. Its templates cannot change, and an
+// earlier version has read less of them.
 func keepStoredClaims(stored, s *Set) {
 	readsMore := func(old, c Claim) bool {
 		return old == Claim{Name: c.Name, Class: old.Class, Size: c.Size} && (old.Class == c.Class || old.Class == "")
@@ -178,8 +185,8 @@ func (t *Claims) admit(tx *raftstore.Tx, key string, old, c *Claim) error {
 	return nil
 }
 
-// checkBoundClaim refuses to ask for other storage than the claim has. A directory of an earlier version, which did not read these
-// fields, takes any; and all directories take another class.
+// checkBoundClaim refuses to ask for other storage than the claim has. A directory of an earlier version, which did not
+// read these fields, takes any; and all directories take another class.
 func (v *validator) checkBoundClaim(old, c *Claim) {
 	refuseIf := func(changed bool, path string) {
 		if changed && !c.isUnbound() && c.Status.Class != "" {
@@ -193,8 +200,8 @@ func (v *validator) checkBoundClaim(old, c *Claim) {
 	refuseIf(c.Status.Volume != "" && c.Modes.orDefault() != old.Modes.orDefault(), "modes")
 }
 
-// Delete deletes a claim with its data, unless it has a volume without DeleteWithClaim. The row stays until no pod uses it, and until
-// its node has removed its directory.
+// Delete deletes a claim with its data, unless it has a volume without DeleteWithClaim. The row stays until no pod uses
+// it, and until its node has removed its directory.
 // A missing claim is no error. Of the options only raftstore.If is allowed.
 func (t *Claims) Delete(ctx context.Context, key string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.DeleteTx(tx, key) }, opts...)
@@ -214,9 +221,11 @@ func (t *Claims) removeRowTx(tx *raftstore.Tx, key string) error {
 	return t.raw.DeleteTx(tx, key)
 }
 
-// Release removes the row of a claim that is being deleted. The claim's node calls it when the data is gone, and the leader when
-// that node is.
-func (t *Claims) Release(ctx context.Context, key, node string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+// Release removes the row of a claim that is being deleted. The claim's node calls it when the data is gone, and the
+// leader when that node is.
+func (t *Claims) Release(
+	ctx context.Context, key, node string, opts ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		row, err := t.raw.GetTx(tx, key)
 		if err != nil || node == "" || row.Value.Status.Node != node || !row.Value.Status.Deleting {

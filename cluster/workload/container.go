@@ -9,9 +9,9 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Container is one program of a pod. A pod's own fields describe its main container, so most pods need none of these: see Pod.Init
-// and Pod.Containers. All containers of a pod share its addresses, its Ports and its Volumes, and nothing else: a container inherits
-// neither Env nor Security. The fields mean what those of [Pod] do.
+// Container is one program of a pod. A pod's own fields describe its main container, so most pods need none of these:
+// see Pod.Init and Pod.Containers. All containers of a pod share its addresses, its Ports and its Volumes, and nothing
+// else: a container inherits neither Env nor Security. The fields mean what those of [Pod] do.
 type Container struct {
 	Name string `json:"name"` // a DNS label, unique in the pod; required
 
@@ -22,7 +22,8 @@ type Container struct {
 	Env        map[string]string `json:"env,omitempty"`
 	EnvFrom    []EnvSource       `json:"envFrom,omitempty"`
 	WorkDir    string            `json:"workDir,omitempty"`
-	// Ports are the numbers of those among Pod.Ports that are this container's. The pod's default probe leaves them out.
+	// Ports are the numbers of those among Pod.Ports that are this container's. The pod's default probe leaves them
+	// out.
 	Ports     []uint16         `json:"ports,omitempty"`
 	Mounts    []Mount          `json:"mounts,omitempty"`
 	Stdin     bool             `json:"stdin,omitempty"`
@@ -30,8 +31,8 @@ type Container struct {
 	TTY       bool             `json:"tty,omitempty"`
 	Limits    map[string]int64 `json:"limits,omitempty"`
 	Security  Security         `json:"security,omitzero"`
-	// Requests are this container's part of Pod.Requests, which alone the scheduler counts. They set its weight for the CPU. The main
-	// container has what the sidecars and Pod.Containers leave.
+	// Requests are this container's part of Pod.Requests, which alone the scheduler counts. They set its weight for the
+	// CPU. The main container has what the sidecars and Pod.Containers leave.
 	Requests map[string]int64 `json:"requests,omitempty"`
 
 	// Readiness has no default here: without it the container is ready once it runs.
@@ -41,15 +42,17 @@ type Container struct {
 	PostStart *Hook  `json:"postStart,omitempty"`
 	PreStop   *Hook  `json:"preStop,omitempty"`
 
-	// Sidecar keeps one of Pod.Init running. The next starts once it has passed its Startup probe. It is restarted whenever it ends,
-	// does not keep the pod from finishing, and is stopped after all that started later. Only a sidecar among them has probes or hooks.
+	// Sidecar keeps one of Pod.Init running. The next starts once it has passed its Startup probe. It is restarted
+	// whenever it ends, does not keep the pod from finishing, and is stopped after all that started later. Only a
+	// sidecar among them has probes or hooks.
 	Sidecar bool `json:"sidecar,omitempty"`
 
 	TerminationMessageFromLog bool   `json:"messageFromLog,omitempty"`
 	TerminationMessagePath    string `json:"messagePath,omitempty"`
 }
 
-// PullPolicy says when a registry is asked for an image. Default: PullAlways for the tag "latest" or none, else PullIfNotPresent.
+// PullPolicy says when a registry is asked for an image. Default: PullAlways for the tag "latest" or none, else
+// PullIfNotPresent.
 type PullPolicy string
 
 // The pull policies.
@@ -64,10 +67,12 @@ func (p PullPolicy) For(image string) PullPolicy {
 	return cmp.Or(p, PullPolicy(defaultPullPolicy(image)))
 }
 
-// Hook is something that is done when a container has started, or before it is asked to stop. Set one of Command, HTTP and Sleep.
+// Hook is something that is done when a container has started, or before it is asked to stop. Set one of Command, HTTP
+// and Sleep.
 type Hook struct {
-	Command []string          `json:"command,omitempty"` // runs in the container
-	HTTP    string            `json:"http,omitempty"`    // a GET of this path; Host, Port, HTTPS and Headers are as in a Probe
+	Command []string `json:"command,omitempty"` // runs in the container
+	// A GET of this path; Host, Port, HTTPS and Headers are as in a Probe.
+	HTTP    string            `json:"http,omitempty"`
 	Host    string            `json:"host,omitempty"`
 	Port    string            `json:"port,omitempty"`
 	HTTPS   bool              `json:"https,omitempty"`
@@ -80,15 +85,16 @@ func (h Hook) AsProbe() Probe {
 	return Probe{Command: h.Command, HTTP: h.HTTP, Host: h.Host, Port: h.Port, HTTPS: h.HTTPS, Headers: h.Headers}
 }
 
-// EnvSource gives a container variables from a ConfigMap or a Secret of its namespace, or from a field of its pod. They are read each
-// time that it starts, and it waits for what is missing. Set one of ConfigMap, Secret and Field. A later source overrides an earlier
-// one, and Env overrides all.
+// EnvSource gives a container variables from a ConfigMap or a Secret of its namespace, or from a field of its pod. They
+// are read each time that it starts, and it waits for what is missing. Set one of ConfigMap, Secret and Field. A later
+// source overrides an earlier one, and Env overrides all.
 type EnvSource struct {
 	ConfigMap string `json:"configMap,omitempty"`
 	Secret    string `json:"secret,omitempty"`
-	// Field is metadata.name, metadata.namespace, metadata.uid, metadata.labels['KEY'], metadata.annotations['KEY'], spec.nodeName,
-	// spec.serviceAccountName, status.podIP, status.podIPs, status.hostIP or status.hostIPs. It may also be limits.RESOURCE or
-	// requests.RESOURCE, in units of Divisor and rounded up; without a limit, that is what the node offers.
+	// Field is metadata.name, metadata.namespace, metadata.uid, metadata.labels['KEY'], metadata.annotations['KEY'],
+	// spec.nodeName, spec.serviceAccountName, status.podIP, status.podIPs, status.hostIP or status.hostIPs. It may also
+	// be limits.RESOURCE or requests.RESOURCE, in units of Divisor and rounded up; without a limit, that is what the
+	// node offers.
 	Field   string `json:"field,omitempty"`
 	Divisor int64  `json:"divisor,omitempty"` // in the units of Pod.Requests; default: one core, one byte
 	// Key is the one to take. Default: all, each as a variable of its name.
@@ -136,7 +142,8 @@ type ContainerStatus struct {
 // MainName returns the name of the pod's main container: Container, or its default.
 func (p Pod) MainName() string { return cmp.Or(p.Container, "main") }
 
-// AllContainers returns a new slice with the pod's containers in the order of their start: Init, the main one, and Containers.
+// AllContainers returns a new slice with the pod's containers in the order of their start: Init, the main one, and
+// Containers.
 func (p Pod) AllContainers() []Container {
 	return slices.Concat(p.Init, []Container{p.mainContainer()}, p.Containers)
 }
@@ -153,10 +160,28 @@ func (p Pod) FindContainer(name string) (c Container, found bool) {
 
 func (p *Pod) mainContainer() Container {
 	return Container{
-		Name: p.MainName(), Image: p.Image, PullPolicy: p.PullPolicy, Command: p.Command, Args: p.Args, Env: p.Env, EnvFrom: p.EnvFrom,
-		WorkDir: p.WorkDir, Mounts: p.Mounts, Stdin: p.Stdin, StdinOnce: p.StdinOnce, TTY: p.TTY, Limits: p.Limits, Security: p.Security,
-		Readiness: p.Readiness, Liveness: p.Liveness, Startup: p.Startup, PostStart: p.PostStart, PreStop: p.PreStop,
-		Requests: p.mainRequests(), TerminationMessagePath: p.TerminationMessagePath, TerminationMessageFromLog: p.TerminationMessageFromLog,
+		Name:                      p.MainName(),
+		Image:                     p.Image,
+		PullPolicy:                p.PullPolicy,
+		Command:                   p.Command,
+		Args:                      p.Args,
+		Env:                       p.Env,
+		EnvFrom:                   p.EnvFrom,
+		WorkDir:                   p.WorkDir,
+		Mounts:                    p.Mounts,
+		Stdin:                     p.Stdin,
+		StdinOnce:                 p.StdinOnce,
+		TTY:                       p.TTY,
+		Limits:                    p.Limits,
+		Security:                  p.Security,
+		Readiness:                 p.Readiness,
+		Liveness:                  p.Liveness,
+		Startup:                   p.Startup,
+		PostStart:                 p.PostStart,
+		PreStop:                   p.PreStop,
+		Requests:                  p.mainRequests(),
+		TerminationMessagePath:    p.TerminationMessagePath,
+		TerminationMessageFromLog: p.TerminationMessageFromLog,
 	}
 }
 
@@ -178,10 +203,21 @@ func (p *Pod) mainRequests() map[string]int64 {
 
 // Only returns the pod as it would be with c as its main container, and no other.
 func (p Pod) Only(c Container) Pod {
-	p.Init, p.Containers, p.Debug, p.Requests, p.TerminationMessagePath, p.TerminationMessageFromLog = nil, nil, nil, c.Requests, c.TerminationMessagePath, c.TerminationMessageFromLog
-	p.Container, p.Image, p.PullPolicy, p.Command, p.Args, p.Env, p.EnvFrom = c.Name, c.Image, c.PullPolicy, c.Command, c.Args, c.Env, c.EnvFrom
-	p.WorkDir, p.Mounts, p.Stdin, p.StdinOnce, p.TTY, p.Limits, p.Security = c.WorkDir, c.Mounts, c.Stdin, c.StdinOnce, c.TTY, c.Limits, c.Security
-	p.Readiness, p.Liveness, p.Startup, p.PostStart, p.PreStop = c.Readiness, c.Liveness, c.Startup, c.PostStart, c.PreStop
+	p.Init = nil
+	p.Containers = nil
+	p.Debug = nil
+	p.Requests = c.Requests
+	p.TerminationMessagePath = c.TerminationMessagePath
+	p.TerminationMessageFromLog = c.TerminationMessageFromLog
+	p.Container, p.Image, p.PullPolicy, p.Command, p.Args, p.Env, p.EnvFrom =
+		c.Name, c.Image, c.PullPolicy, c.Command, c.Args, c.Env, c.EnvFrom
+	p.WorkDir, p.Mounts, p.Stdin, p.StdinOnce, p.TTY, p.Limits, p.Security =
+		c.WorkDir, c.Mounts, c.Stdin, c.StdinOnce, c.TTY, c.Limits, c.Security
+	p.Readiness = c.Readiness
+	p.Liveness = c.Liveness
+	p.Startup = c.Startup
+	p.PostStart = c.PostStart
+	p.PreStop = c.PreStop
 	return p
 }
 

@@ -44,12 +44,14 @@ type Config struct {
 	Nodes clusterparts.Watch[scheduler.Node]
 	// Draining are the nodes whose pods [Env.Drain] is called for. Only their names count. Default: none.
 	Draining clusterparts.Watch[scheduler.Node]
-	// Services is the table of state.Tables. Default: none, so Owner.Services has no effect, and no service is deleted with its owner.
+	// Services is the table of state.Tables. Default: none, so Owner.Services has no effect, and no service is deleted
+	// with its owner.
 	Services *table.Table[clusterparts.Service]
-	// Usage returns what those of the pods use that are measured, within a few seconds. Default: none is, so a measured [Target] has no reading.
+	// Usage returns what those of the pods use that are measured, within a few seconds. Default: none is, so a measured
+	// [Target] has no reading.
 	Usage func(ctx context.Context, pods []*Pod) []Usage
-	// ForkScheduler returns a copy of the scheduler's state for what-if questions, or nil while none runs. The copy may be behind the
-	// tables, and work on it holds the scheduler up. Package cluster sets it. Default: none.
+	// ForkScheduler returns a copy of the scheduler's state for what-if questions, or nil while none runs. The copy may
+	// be behind the tables, and work on it holds the scheduler up. Package cluster sets it. Default: none.
 	ForkScheduler func() *scheduler.State
 	// Controllers run besides those of [Tables.Sets] and [Tables.Manifests], and the garbage collector. Default: none.
 	Controllers []Controller
@@ -86,8 +88,9 @@ type envCaches struct {
 	surges sync.Map // by owner: Changes.Surges of a Deployment's last plan
 }
 
-// Run runs the controllers until ctx ends, and then returns nil. Call it under raftstore.Store.Lead; package cluster does. A
-// failing controller ends nothing. The error joins a *clusterparts.FieldError for each invalid field, or is why the store stopped.
+// Run runs the controllers until ctx ends, and then returns nil. Call it under raftstore.Store.Lead; package cluster
+// does. A failing controller ends nothing. The error joins a *clusterparts.FieldError for each invalid field, or is why
+// the store stopped.
 func Run(ctx context.Context, cfg Config) error { return runControllers(ctx, cfg, manifestOwner()) }
 
 func runControllers(ctx context.Context, cfg Config, manifests Controller) error {
@@ -122,7 +125,13 @@ func runControllers(ctx context.Context, cfg Config, manifests Controller) error
 	} else {
 		caches.ledger.allowances.Sync(0)
 		caches.ledger.counts.Sync(0)
-		for _, c := range append([]Controller{setOwner(), manifests, ControllerFunc(collectGarbage), ControllerFunc(bindClaims), ControllerFunc(reportBudgets)}, cfg.Controllers...) {
+		for _, c := range append([]Controller{
+			setOwner(),
+			manifests,
+			ControllerFunc(collectGarbage),
+			ControllerFunc(bindClaims),
+			ControllerFunc(reportBudgets),
+		}, cfg.Controllers...) {
 			wg.Go(func() { env.superviseController(running, c) })
 		}
 	}
@@ -141,8 +150,8 @@ func (c *Config) validate() error {
 	return errors.Join(errs.Err(), ValidateControllers(c.Controllers))
 }
 
-// ValidateControllers returns a *clusterparts.FieldError for each controller that is nil, and for each [Owner] that is invalid or
-// whose rows overlap with another's, joined.
+// ValidateControllers returns a *clusterparts.FieldError for each controller that is nil, and for each [Owner] that is
+// invalid or whose rows overlap with another's, joined.
 func ValidateControllers(all []Controller) error {
 	v := newValidator("Controllers", "")
 	prefixes := []string{Prefix}
@@ -166,7 +175,10 @@ func (e *Env) openCaches(ctx context.Context) (closeAll func(), err error) {
 			_ = closeCache() // it never fails
 		}
 	}
-	ownedSets := table.Index[ownedSet]{Name: ByOwner, Keys: func(s ownedSet) []string { return listUnlessEmpty(s.Owner) }}
+	ownedSets := table.Index[ownedSet]{
+		Name: ByOwner,
+		Keys: func(s ownedSet) []string { return listUnlessEmpty(s.Owner) },
+	}
 	ownedClaims := table.Index[Claim]{Name: ByOwner, Keys: func(c Claim) []string { return listUnlessEmpty(c.Owner) }}
 	ownedRoutes := table.Index[Route]{Name: ByOwner, Keys: func(r Route) []string { return listUnlessEmpty(r.Owner) }}
 	caches := cachesOf(e)
@@ -184,7 +196,9 @@ func (e *Env) openCaches(ctx context.Context) (closeAll func(), err error) {
 	return closeAll, err
 }
 
-func openCacheUnlessFailed[T any](ctx context.Context, t *table.Table[T], closers *[]func() error, err *error) (c *table.Cache[T]) {
+func openCacheUnlessFailed[T any](
+	ctx context.Context, t *table.Table[T], closers *[]func() error, err *error,
+) (c *table.Cache[T]) {
 	if *err == nil {
 		c, *err = table.OpenCache(ctx, t)
 		if *err == nil {
@@ -195,7 +209,9 @@ func openCacheUnlessFailed[T any](ctx context.Context, t *table.Table[T], closer
 }
 
 // feedLedger passes each change of a cache to observe, a deletion as nil.
-func feedLedger[T any](ctx context.Context, c *table.Cache[T], reached *watch.Revision, observe func(key string, value *T)) error {
+func feedLedger[T any](
+	ctx context.Context, c *table.Cache[T], reached *watch.Revision, observe func(key string, value *T),
+) error {
 	for ev, err := range c.Watch(ctx) {
 		switch {
 		case err != nil:
@@ -211,7 +227,8 @@ func feedLedger[T any](ctx context.Context, c *table.Cache[T], reached *watch.Re
 	return clusterparts.ErrWatchEnded
 }
 
-// countPods gives the ledger the pods once there has been a budget. Until then it only needs to know which have stopped.
+// countPods gives the ledger the pods once there has been a budget. Until then it only needs to know which have
+// stopped.
 func (e *Env) countPods(ctx context.Context) error {
 	l := cachesOf(e).ledger
 	feed := func(ctx context.Context, reached *watch.Revision, observe func(string, *Pod)) error {
@@ -254,7 +271,8 @@ func (e *Env) superviseController(ctx context.Context, c Controller) {
 // Fenced is the option that makes a write fail once the leadership has ended.
 func (e *Env) Fenced() raftstore.WriteOption { return raftstore.If(e.Held.Fence()) }
 
-// Evict is [Pods.Evict] within the disruption budgets. Errors: ErrBudget, with the budget's key, and those of the store.
+// Evict is [Pods.Evict] within the disruption budgets. Errors: ErrBudget, with the budget's key, and those of the
+// store.
 func (e *Env) Evict(ctx context.Context, key, why string) error {
 	if err := e.awaitLedger(ctx); err != nil {
 		return err

@@ -16,8 +16,8 @@ import (
 // AnnotationCronJob is among the Annotations of a job that a CronJob has started, and has that one's name.
 const AnnotationCronJob = "clusterparts.github.io/cron-job"
 
-// maxClockSetBack is how long a CronJob waits for the time of its last job to come again, after the clock was set back. Beyond
-// that, the clock is taken to have been wrong.
+// maxClockSetBack is how long a CronJob waits for the time of its last job to come again, after the clock was set back.
+// Beyond that, the clock is taken to have been wrong.
 const maxClockSetBack = time.Hour
 
 func (r *plan) planCronJob() {
@@ -45,7 +45,8 @@ func (r *plan) planCronJob() {
 	case next.IsZero():
 		s.State, s.Message = Stalled, fmt.Sprintf("the schedule %q never comes", r.set.Schedule)
 	case s.Scheduled.After(r.in.Now):
-		s.addMessage("its last job was for " + s.Scheduled.In(zone).Format(time.RFC3339) + ", which lies in the future; only later times count")
+		s.addMessage("its last job was for " + s.Scheduled.In(zone).Format(time.RFC3339) +
+			", which lies in the future; only later times count")
 	case due.IsZero():
 	case r.set.StartingDeadline > 0 && r.in.Now.Sub(due) >= r.set.StartingDeadline:
 		s.addMessage("missed the start at " + due.In(zone).Format(time.RFC3339))

@@ -76,7 +76,9 @@ func (x *daemonIndex) setDaemonNode(name string, n *scheduler.Node) {
 			x.refusals[name] = x.findRefusal(*n)
 			x.refused[x.refusals[name]]++
 			lenient := *n
-			lenient.Taints = slices.DeleteFunc(slices.Clone(n.Taints), func(t scheduler.Taint) bool { return t.Effect != scheduler.NoExecute })
+			lenient.Taints = slices.DeleteFunc(slices.Clone(n.Taints), func(t scheduler.Taint) bool {
+				return t.Effect != scheduler.NoExecute
+			})
 			d.tolerated = x.templateFits(lenient)
 		}
 	})
@@ -149,7 +151,8 @@ func (r *plan) planDaemonSet() {
 	var young []*indexedPod // outdated, and alone on their nodes
 	x.unsettled.Scan(func(name string) bool {
 		d, deleted := x.nodes[name], len(r.out.Delete)
-		if r.settleDaemonNode(name, d, surge > 0) || surge > 0 && d.wanted && len(r.out.Delete) > deleted { // until the next plan
+		if r.settleDaemonNode(name, d, surge > 0) || surge > 0 && d.wanted && len(r.out.Delete) > deleted {
+			// Until the next plan.
 			allowed--
 		}
 		if p := d.onlyActivePod(); surge == 0 && d.wanted && p != nil && p.isYoung() && p.Origin.Template != r.hash {
@@ -182,10 +185,12 @@ func (r *plan) planDaemonSet() {
 	r.watchProgress()
 }
 
-// mayHaveBrokenNode reports whether a node has ceased to be wanted, as by going down, with a current pod that was never available.
+// mayHaveBrokenNode reports whether a node has ceased to be wanted, as by going down, with a current pod that was never
+// available.
 func (r *plan) mayHaveBrokenNode(d *daemonNode) bool {
 	p := d.onlyActivePod()
-	return !d.wanted && d.tolerated && p != nil && p.Origin.Template == r.hash && p.Status.Node != "" && (p.isYoung() || r.pods.isUnproven(p))
+	return !d.wanted && d.tolerated && p != nil && p.Origin.Template == r.hash && p.Status.Node != "" &&
+		(p.isYoung() || r.pods.isUnproven(p))
 }
 
 // settleDaemonNode does what a node needs, and reports whether it counts against the limit of the update: as one that

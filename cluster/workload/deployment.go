@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
-// A Deployment is planned in two steps, as in Kubernetes: first how many pods each template is to have, and then which pods
-// to create and delete for that.
+// A Deployment is planned in two steps, as in Kubernetes: first how many pods each template is to have, and then which
+// pods to create and delete for that.
 
 func (r *plan) planDeployment() {
 	s, before := r.status, r.in.Status
@@ -41,7 +41,8 @@ func (r *plan) planDeployment() {
 	r.judgeRollout(before)
 }
 
-// adoptUnlistedTemplates lists the templates of pods that the status does not know, so that a lost status strands no pod.
+// adoptUnlistedTemplates lists the templates of pods that the status does not know, so that a lost status strands no
+// pod.
 func (r *plan) adoptUnlistedTemplates() {
 	for _, hash := range slices.Sorted(maps.Keys(r.pods.templates)) {
 		if !slices.ContainsFunc(r.status.Templates, func(t TemplateStatus) bool { return t.Hash == hash }) {
@@ -87,7 +88,8 @@ func (r *plan) scaleTemplates(surge int) {
 		current.Replicas = replicas
 	case len(used) == 1:
 		used[0].Replicas = replicas
-	case current.Hash == r.hash && current.Replicas == replicas && available == replicas && r.in.Status.Replicas == replicas:
+	case current.Hash == r.hash && current.Replicas == replicas && available == replicas &&
+		r.in.Status.Replicas == replicas:
 		for _, t := range used {
 			if t != current {
 				t.Replicas = 0
@@ -166,7 +168,8 @@ func (r *plan) rollTemplates(surge, unavailable int) {
 	r.deleteSurplusPods(*newest)
 
 	floor := replicas - unavailable
-	// New pods that are not available yet may never be, so they give no room to remove old ones, not even unavailable ones.
+	// New pods that are not available yet may never be, so they give no room to remove old ones, not even unavailable
+	// ones.
 	if room := r.sumTemplateReplicas() - floor - (newest.Replicas - r.countAvailable(*newest)); room > 0 {
 		spare := r.countAvailable(*newest) - floor
 		for _, t := range old { // those that do not serve go before the young ones of any template
@@ -220,7 +223,8 @@ func (r *plan) shrinkTemplate(t *TemplateStatus, n int) int {
 	return taken
 }
 
-// deleteSurplusPods deletes the pods that a template has beyond its replicas. This is scaling, which budgets do not limit.
+// deleteSurplusPods deletes the pods that a template has beyond its replicas. This is scaling, which budgets do not
+// limit.
 func (r *plan) deleteSurplusPods(t TemplateStatus) {
 	pods := r.pods.templates[t.Hash]
 	if pods == nil {

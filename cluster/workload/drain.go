@@ -16,15 +16,17 @@ import (
 var ErrReplacing = errors.New("workload: the pod's successor is not available yet")
 
 const (
-	// firstPlanPatience is how long a drain waits for a new leader's first plan of a set. A leader may lack the set's controller.
+	// firstPlanPatience is how long a drain waits for a new leader's first plan of a set. A leader may lack the set's
+	// controller.
 	firstPlanPatience = 5 * time.Second
-	// placementPatience is how long a successor may have neither a node nor a reason, which a foreign scheduler need not give.
+	// placementPatience is how long a successor may have neither a node nor a reason, which a foreign scheduler need
+	// not give.
 	placementPatience = 10 * time.Second
 )
 
-// Drain is [Env.Evict] for a pod on one of Config.Draining, except that a Deployment starts the new pod first where it may: within
-// its MaxSurge, while no rollout is under way, and for ready pods without Claims or a Gang. If no node takes the new pod, or it is not
-// available within ProgressDeadline, the old one is evicted after all.
+// Drain is [Env.Evict] for a pod on one of Config.Draining, except that a Deployment starts the new pod first where it
+// may: within its MaxSurge, while no rollout is under way, and for ready pods without Claims or a Gang. If no node
+// takes the new pod, or it is not available within ProgressDeadline, the old one is evicted after all.
 //
 // Errors: ErrReplacing while the Deployment is at work, so call it again; those of Evict.
 func (e *Env) Drain(ctx context.Context, key, why string) error {
@@ -33,20 +35,24 @@ func (e *Env) Drain(ctx context.Context, key, why string) error {
 	}
 	caches := cachesOf(e)
 	if row, ok := e.PodCache.Get(key); ok && row.Value.Origin.Kind == Deployment && row.Value.isHealthy() {
-		if budget := caches.ledger.pinnedBy(row.Value); budget != "" { // Evict would look again, and go ahead if the budget has just gone
+		if budget := caches.ledger.pinnedBy(row.Value); budget != "" {
+			// Evict would look again, and go ahead if the budget has just gone.
 			return fmt.Errorf("%w: %s", ErrBudget, budget)
 		}
-		if surges, planned := caches.surges.Load(row.Value.Owner); surges == true || !planned && time.Since(caches.began) < firstPlanPatience {
+		surges, planned := caches.surges.Load(row.Value.Owner)
+		if surges == true || !planned && time.Since(caches.began) < firstPlanPatience {
 			return fmt.Errorf("%w: %s", ErrReplacing, key)
 		}
 	}
 	return e.Evict(ctx, key, why)
 }
 
-// replaceLeavingPods remembers nothing: the successors are the youngest pods, as many as the set has beyond its replicas.
+// replaceLeavingPods remembers nothing: the successors are the youngest pods, as many as the set has beyond its
+// replicas.
 func (r *plan) replaceLeavingPods(surge int) {
 	s, pod := r.status, &r.set.Pod
-	settled := hasNewestTemplate(*s, r.hash) && s.Templates[len(s.Templates)-1].Replicas == s.Replicas && s.Updated == s.Active
+	settled := hasNewestTemplate(*s, r.hash) && s.Templates[len(s.Templates)-1].Replicas == s.Replicas &&
+		s.Updated == s.Active
 	r.out.Surges = settled && surge > 0 && len(pod.Claims) == 0 && pod.Gang == ""
 	var leaving []*indexedPod
 	for _, name := range r.in.Leaving {
@@ -82,13 +88,15 @@ func (r *plan) listSuccessors(leaving []*indexedPod) []*indexedPod {
 	for _, p := range leaving {
 		isLeaving[p] = true
 	}
-	staying := slices.DeleteFunc(r.pods.templates[r.hash].byValue.Items(), func(p *indexedPod) bool { return isLeaving[p] || p.Status.Stop != "" })
+	staying := slices.DeleteFunc(r.pods.templates[r.hash].byValue.Items(), func(p *indexedPod) bool {
+		return isLeaving[p] || p.Status.Stop != ""
+	})
 	slices.SortStableFunc(staying, func(a, b *indexedPod) int { return b.Status.Created.Compare(a.Status.Created) })
 	return staying[:min(n, len(staying))]
 }
 
-// hasHopeFor reports whether a drain is to wait for a pod that is not available. One without a node may need the very room, port or
-// quota that the old one holds.
+// hasHopeFor reports whether a drain is to wait for a pod that is not available. One without a node may need the very
+// room, port or quota that the old one holds.
 func (r *plan) hasHopeFor(p *indexedPod) bool {
 	patience := cmp.Or(max(r.set.ProgressDeadline, 0), max(10*time.Minute, 2*r.set.MinReady))
 	if p.Status.Node == "" {
@@ -124,8 +132,14 @@ func (c *ownerController) watchDrains(ctx context.Context, due func(string)) err
 			}
 		}
 	}
-	return clusterparts.Follow(ctx, func(rev uint64) error { c.drainsRead.Set(rev); return nil }, clusterparts.In(c.Draining,
-		func(n scheduler.Node) error { note(n.Name, true); return nil }, func(node string) error { note(node, false); return nil }))
+	return clusterparts.Follow(ctx, func(rev uint64) error {
+		c.drainsRead.Set(rev)
+		return nil
+	}, clusterparts.In(c.Draining,
+		func(n scheduler.Node) error { note(n.Name, true); return nil }, func(node string) error {
+			note(node, false)
+			return nil
+		}))
 }
 
 // listLeavingPods returns Input.Leaving.

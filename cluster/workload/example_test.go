@@ -32,7 +32,10 @@ func ExampleSet_Validate() {
 }
 
 func ExampleAutoscale() {
-	set := workload.Set{Replicas: 1, Autoscale: &workload.Autoscale{Max: 10, Targets: []workload.Target{{Metric: "queue", PerPod: 10}}}}
+	set := workload.Set{
+		Replicas:  1,
+		Autoscale: &workload.Autoscale{Max: 10, Targets: []workload.Target{{Metric: "queue", PerPod: 10}}},
+	}
 	readings := map[string]workload.Readings{"queue": {Set: new(35.0)}}
 	changes, _ := workload.Plan(workload.Input{Key: "default/worker", Set: set, Readings: readings, Now: time.Now()})
 	fmt.Println(len(changes.Create), "pods")

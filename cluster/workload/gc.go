@@ -13,13 +13,14 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// garbageCollector deletes what belongs to a key that is gone. It knows nothing of the owners' types, so a leader that lacks
-// one of the application's controllers leaves that controller's pods alone.
+// garbageCollector deletes what belongs to a key that is gone. It knows nothing of the owners' types, so a leader that
+// lacks one of the application's controllers leaves that controller's pods alone.
 type garbageCollector struct {
 	*Env
 	*envCaches
-	since    raftstore.Revision // deletions after this revision are watched; earlier ones show in their dependents
-	suspects sync.Map           // the owners whose dependents are to be searched, which a mere change of a status does not need
+	since raftstore.Revision // deletions after this revision are watched; earlier ones show in their dependents
+	// The owners whose dependents are to be searched, which a mere change of a status does not need.
+	suspects sync.Map
 }
 
 // dependent is a row that has an owner.
@@ -47,7 +48,8 @@ func (p *Pod) asDependent() dependent {
 
 // isOrphaned interprets the result of reading the dependent's owner.
 func (d dependent) isOrphaned(owner raftstore.KV, err error) bool {
-	return d.owner != "" && (errors.Is(err, raftstore.ErrNotFound) || err == nil && d.created != 0 && d.created != owner.Create)
+	return d.owner != "" && (errors.Is(err, raftstore.ErrNotFound) ||
+		err == nil && d.created != 0 && d.created != owner.Create)
 }
 
 func collectGarbage(ctx context.Context, env *Env) error {
@@ -66,7 +68,9 @@ func collectGarbage(ctx context.Context, env *Env) error {
 }
 
 // watchOrphans queues the owner of each row that appears or changes while that owner is gone.
-func watchOrphans[T any](gc *garbageCollector, c *table.Cache[T], describe func(T) dependent) func(context.Context, func(string)) error {
+func watchOrphans[T any](
+	gc *garbageCollector, c *table.Cache[T], describe func(T) dependent,
+) func(context.Context, func(string)) error {
 	return func(ctx context.Context, due func(string)) error {
 		var owned dependent // the last one that was no orphan, as of ownedAt; the pods of a set tend to come together
 		var ownedAt raftstore.Revision
@@ -78,7 +82,8 @@ func watchOrphans[T any](gc *garbageCollector, c *table.Cache[T], describe func(
 				continue
 			}
 			switch d, rev := describe(ev.Value), c.Revision(); {
-			case d.owner == "" || d == owned && ev.Revision <= ownedAt: // a later deletion finds this version in the cache
+			case d.owner == "" || d == owned && ev.Revision <= ownedAt:
+				// A later deletion finds this version in the cache.
 			case d.isOrphaned(gc.Store.Get(ctx, d.owner, raftstore.Local())):
 				gc.suspects.Store(d.owner, true)
 				due(d.owner)
@@ -104,9 +109,11 @@ func (gc *garbageCollector) watchDeletions(ctx context.Context, due func(string)
 	return clusterparts.ErrWatchEnded
 }
 
-// queueOrphanedObjects queues the keys that were deleted before the collector began, and have left their objects behind.
+// queueOrphanedObjects queues the keys that were deleted before the collector began, and have left their objects
+// behind.
 func (gc *garbageCollector) queueOrphanedObjects(ctx context.Context, due func(string)) error {
-	for kv, err := range gc.Store.Range(ctx, raftstore.Range{Prefix: schema.Objects, KeysOnly: true}, raftstore.Local()) {
+	for kv, err := range gc.Store.Range(ctx, raftstore.Range{Prefix: schema.Objects, KeysOnly: true},
+		raftstore.Local()) {
 		if err != nil {
 			return err
 		}
@@ -120,8 +127,8 @@ func (gc *garbageCollector) queueOrphanedObjects(ctx context.Context, due func(s
 	return ctx.Err()
 }
 
-// deleteOrphanedObject deletes the object of a key, unless the key exists. The tables do that themselves; a lease that ends, an
-// earlier version of the program and a write to the bare store do not.
+// deleteOrphanedObject deletes the object of a key, unless the key exists. The tables do that themselves; a lease that
+// ends, an earlier version of the program and a write to the bare store do not.
 func (gc *garbageCollector) deleteOrphanedObject(ctx context.Context, owner string) (err error) {
 	if _, missing := gc.Store.Get(ctx, schema.ObjectKey(owner), raftstore.Local()); missing == nil {
 		_, err = gc.Store.Txn(ctx, raftstore.Txn{
@@ -132,11 +139,14 @@ func (gc *garbageCollector) deleteOrphanedObject(ctx context.Context, owner stri
 	return err
 }
 
-func (gc *garbageCollector) deleteOrphanedServices(ctx context.Context, owner string, orphaned func(dependent) bool) error {
+func (gc *garbageCollector) deleteOrphanedServices(
+	ctx context.Context, owner string, orphaned func(dependent) bool,
+) error {
 	if gc.Services == nil {
 		return nil
 	}
-	return deleteOrphans(ctx, gc.Env, servicePrefix, gc.services.By(ByOwner, owner), ownedService.asDependent, orphaned, gc.Services.DeleteTx)
+	return deleteOrphans(ctx, gc.Env, servicePrefix, gc.services.By(ByOwner, owner), ownedService.asDependent, orphaned,
+		gc.Services.DeleteTx)
 }
 
 func (gc *garbageCollector) collectOwner(ctx context.Context, owner string) (time.Duration, error) {
@@ -146,10 +156,14 @@ func (gc *garbageCollector) collectOwner(ctx context.Context, owner string) (tim
 		orphaned := func(d dependent) bool { return d.isOrphaned(kv, readErr) }
 		err := errors.Join(
 			gc.deleteOrphanedObject(ctx, owner), gc.deleteOrphanedServices(ctx, owner, orphaned),
-			deleteOrphans(ctx, gc.Env, routePrefix, gc.routes.By(ByOwner, owner), Route.asDependent, orphaned, gc.Routes.DeleteTx),
-			deleteOrphans(ctx, gc.Env, setPrefix, gc.setCache.By(ByOwner, owner), ownedSet.asDependent, orphaned, gc.Sets.DeleteTx),
-			deleteOrphans(ctx, gc.Env, podPrefix, gc.PodCache.By(ByOwner, owner), (*Pod).asDependent, orphaned, gc.Pods.discardTx),
-			deleteOrphans(ctx, gc.Env, claimPrefix, gc.claims.By(ByOwner, owner), Claim.asDependent, orphaned, gc.Claims.DeleteTx))
+			deleteOrphans(ctx, gc.Env, routePrefix, gc.routes.By(ByOwner, owner), Route.asDependent, orphaned,
+				gc.Routes.DeleteTx),
+			deleteOrphans(ctx, gc.Env, setPrefix, gc.setCache.By(ByOwner, owner), ownedSet.asDependent, orphaned,
+				gc.Sets.DeleteTx),
+			deleteOrphans(ctx, gc.Env, podPrefix, gc.PodCache.By(ByOwner, owner), (*Pod).asDependent, orphaned,
+				gc.Pods.discardTx),
+			deleteOrphans(ctx, gc.Env, claimPrefix, gc.claims.By(ByOwner, owner), Claim.asDependent, orphaned,
+				gc.Claims.DeleteTx))
 		if err != nil {
 			gc.suspects.Store(owner, true)
 			return 0, err
@@ -174,7 +188,8 @@ func deleteOrphans[T any](ctx context.Context, env *Env, prefix string, rows []t
 			for n = 0; n < min(len(rows), maxPodsPerWrite) && size < maxBytesPerWrite-maxPodBytes; n++ {
 				row := rows[n]
 				stored, err := tx.Get(prefix + row.Key)
-				if d := describe(row.Value); err != nil || stored.Mod != row.Revision || !d.isOrphaned(tx.Get(d.owner)) {
+				d := describe(row.Value)
+				if err != nil || stored.Mod != row.Revision || !d.isOrphaned(tx.Get(d.owner)) {
 					continue // a row that has changed is queued again
 				}
 				if err := deleteTx(tx, row.Key); err != nil {
@@ -193,9 +208,15 @@ func deleteOrphans[T any](ctx context.Context, env *Env, prefix string, rows []t
 }
 
 // deleteBookkeeping removes the status, the revisions and the readings of an owner that is gone.
-func (gc *garbageCollector) deleteBookkeeping(ctx context.Context, owner string, statusRevision raftstore.Revision) error {
+func (gc *garbageCollector) deleteBookkeeping(
+	ctx context.Context, owner string, statusRevision raftstore.Revision,
+) error {
 	_, err := gc.Store.Txn(ctx, raftstore.Txn{
-		If: []raftstore.Cond{gc.Held.Fence(), raftstore.Absent(owner), {Key: statusPrefix + owner, Number: statusRevision}},
+		If: []raftstore.Cond{
+			gc.Held.Fence(),
+			raftstore.Absent(owner),
+			{Key: statusPrefix + owner, Number: statusRevision},
+		},
 		Then: []raftstore.Op{
 			{Kind: raftstore.DeleteKey, Key: statusPrefix + owner},
 			{Kind: raftstore.DeleteKey, Range: &raftstore.Range{Prefix: revisionKey(owner, "")}},

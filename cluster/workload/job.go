@@ -145,18 +145,22 @@ func (r *plan) findJobFailure() (word, text string) {
 	case s.Cancelled:
 		return "Cancelled", "it was cancelled"
 	case s.Failed > set.Retries:
-		return "BackoffLimitExceeded", fmt.Sprintf("%s failed, and Retries is %d%s", pluralize(s.Failed, "pod"), set.Retries, r.describeLastFailure())
+		return "BackoffLimitExceeded", fmt.Sprintf("%s failed, and Retries is %d%s",
+			pluralize(s.Failed, "pod"), set.Retries, r.describeLastFailure())
 	case set.Pod.Restart == OnFailure && s.Failed+r.pods.restarts > set.Retries:
-		return "BackoffLimitExceeded", fmt.Sprintf("%s failed, and Retries is %d%s", pluralize(s.Failed+r.pods.restarts, "run"), set.Retries, r.describeLastRun())
+		return "BackoffLimitExceeded", fmt.Sprintf("%s failed, and Retries is %d%s",
+			pluralize(s.Failed+r.pods.restarts, "run"), set.Retries, r.describeLastRun())
 	case set.Deadline == 0 || set.Paused:
 	case r.in.Now.Before(end):
 		r.planAgainAt(end)
 	default:
 		reason := r.describeLastRun()
-		if trouble := r.describeTroubledPod(); reason == "" && trouble != "" { // a pod that never ran goes, and its message with it
+		if trouble := r.describeTroubledPod(); reason == "" && trouble != "" {
+			// A pod that never ran goes, and its message with it.
 			reason = "; " + trouble
 		}
-		return "DeadlineExceeded", fmt.Sprintf("it ran longer than its Deadline of %v%s", set.Deadline, cmp.Or(reason, r.describeLastFailure()))
+		return "DeadlineExceeded", fmt.Sprintf("it ran longer than its Deadline of %v%s",
+			set.Deadline, cmp.Or(reason, r.describeLastFailure()))
 	}
 	return "", ""
 }
@@ -199,7 +203,8 @@ func (r *plan) backsOff() bool {
 	var last time.Time
 	var wait time.Duration
 	r.pods.finished.Reverse(func(p *indexedPod) bool {
-		if p.Status.Phase == Succeeded { // on a clock that stands still, ignored failures would otherwise follow it without end
+		if p.Status.Phase == Succeeded {
+			// On a clock that stands still, ignored failures would otherwise follow it without end.
 			return r.failures != nil && r.failures.ignored > 0 && wait == 0 && p.exitTime().Equal(r.in.Now)
 		}
 		wait *= 2

@@ -13,14 +13,17 @@ import (
 
 // JobPolicy has further rules for the end of a Job. Set.Retries and Set.Deadline hold beside them.
 type JobPolicy struct {
-	// OnExit says what a failed pod means: the first of at most 20 rules that matches. It needs the restart policy Never. Default: it counts.
+	// OnExit says what a failed pod means: the first of at most 20 rules that matches. It needs the restart policy
+	// Never. Default: it counts.
 	OnExit []ExitRule `json:"onExit,omitempty"`
-	// RetriesPerIndex is how many failed pods each index survives, each with a backoff of its own. After that the other indexes go on,
-	// and the Job fails at their end. It needs Indexed and the restart policy Never. Default: no limit.
+	// RetriesPerIndex is how many failed pods each index survives, each with a backoff of its own. After that the other
+	// indexes go on, and the Job fails at their end. It needs Indexed and the restart policy Never. Default: no limit.
 	RetriesPerIndex *int `json:"retriesPerIndex,omitempty"`
-	// MaxFailedIndexes is how many indexes may fail before the Job fails at once. It needs RetriesPerIndex. Default: no limit.
+	// MaxFailedIndexes is how many indexes may fail before the Job fails at once. It needs RetriesPerIndex. Default: no
+	// limit.
 	MaxFailedIndexes *int `json:"maxFailedIndexes,omitempty"`
-	// Success completes an indexed Job, and stops its pods, as soon as one of at most 20 rules is met. Default: all must succeed.
+	// Success completes an indexed Job, and stops its pods, as soon as one of at most 20 rules is met. Default: all
+	// must succeed.
 	Success []SuccessRule `json:"success,omitempty"`
 }
 
@@ -103,7 +106,8 @@ func (p *JobPolicy) judgeFailure(pod *Pod) ExitAction {
 	}
 	for _, rule := range p.OnExit {
 		for _, c := range containers {
-			if c.Exit != nil && c.Exit.Code != 0 && cmp.Or(rule.Container, c.Name) == c.Name && slices.Contains(rule.Codes, c.Exit.Code) != rule.Except {
+			if c.Exit != nil && c.Exit.Code != 0 && cmp.Or(rule.Container, c.Name) == c.Name &&
+				slices.Contains(rule.Codes, c.Exit.Code) != rule.Except {
 				return rule.Action
 			}
 		}
@@ -149,7 +153,8 @@ func (r *plan) rememberFailure(p *Pod) {
 	}
 }
 
-// applyJobPolicy lists the indexes, and fails the Job if its policy says so. The pods that this plan removes must not be in Memory yet.
+// applyJobPolicy lists the indexes, and fails the Job if its policy says so. The pods that this plan removes must not
+// be in Memory yet.
 func (r *plan) applyJobPolicy() {
 	s, x := r.status, r.failures
 	if r.indexes != nil {
@@ -164,11 +169,14 @@ func (r *plan) applyJobPolicy() {
 	}
 	switch failed, limit := r.barFailedIndexes(), x.policy.MaxFailedIndexes; {
 	case x.fatal.Len() > 0:
-		s.Reason, s.Memory.Failure = "PodFailurePolicy", "the exit code of pod "+r.pods.byNumber[x.fatal.memberAt(0)].Name+" fails it"
+		s.Reason = "PodFailurePolicy"
+		s.Memory.Failure = "the exit code of pod " + r.pods.byNumber[x.fatal.memberAt(0)].Name + " fails it"
 	case limit != nil && failed > *limit:
-		s.Reason, s.Memory.Failure = "MaxFailedIndexesExceeded", fmt.Sprintf("more than %d of its indexes failed%s", *limit, r.describeLastFailure())
+		s.Reason = "MaxFailedIndexesExceeded"
+		s.Memory.Failure = fmt.Sprintf("more than %d of its indexes failed%s", *limit, r.describeLastFailure())
 	case failed > 0 && failed+s.Succeeded >= s.Replicas:
-		s.Reason, s.Memory.Failure = "FailedIndexes", fmt.Sprintf("%d of its indexes failed%s", failed, r.describeLastFailure())
+		s.Reason = "FailedIndexes"
+		s.Memory.Failure = fmt.Sprintf("%d of its indexes failed%s", failed, r.describeLastFailure())
 	}
 }
 

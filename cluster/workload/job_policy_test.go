@@ -10,7 +10,12 @@ func TestEachIndexEndsOnceWhilePodsAreDeleted(t *testing.T) {
 	for seed := range uint64(20) {
 		retries := int(seed % 2)
 		m := newModelCluster(t, seed, Set{
-			Kind: Job, Indexed: true, Completions: completions, Parallelism: 4, Retries: math.MaxInt32, Policy: &JobPolicy{RetriesPerIndex: &retries},
+			Kind:        Job,
+			Indexed:     true,
+			Completions: completions,
+			Parallelism: 4,
+			Retries:     math.MaxInt32,
+			Policy:      &JobPolicy{RetriesPerIndex: &retries},
 		})
 		failures := map[int]int{}
 		for m.planOnce(); m.in.Status.Finished.IsZero(); m.planOnce() {
@@ -31,7 +36,8 @@ func TestEachIndexEndsOnceWhilePodsAreDeleted(t *testing.T) {
 			m.in.Now = m.in.Now.Add(m.last.Again)
 		}
 		s := m.in.Status
-		if s.FailedIndexes != "3,7,11" || s.SucceededIndexes != "0-2,4-6,8-10" || s.Succeeded != 9 || s.Failed != 3*(retries+1) || failures[7] != retries+1 {
+		if s.FailedIndexes != "3,7,11" || s.SucceededIndexes != "0-2,4-6,8-10" || s.Succeeded != 9 ||
+			s.Failed != 3*(retries+1) || failures[7] != retries+1 {
 			m.failf("failures: %v", failures)
 		}
 	}

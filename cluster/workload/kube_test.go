@@ -32,19 +32,20 @@ type kubeStep struct {
 	Pods, Status []string // 5 s later
 }
 
-// TestAsKube takes 240 random workloads from their manifests through up to 30 steps each, and compares the state at rest after each step
-// with what the deployment, replica set, stateful set, daemon set, job, cron job, horizontal autoscaler and disruption controllers
-// of Kubernetes 1.37.0 made of it:
+// TestAsKube takes 240 random workloads from their manifests through up to 30 steps each, and compares the state at
+// rest after each step with what the deployment, replica set, stateful set, daemon set, job, cron job, horizontal
+// autoscaler and disruption controllers of Kubernetes 1.37.0 made of it:
 //
 //	bench/peers/build kube && bench/.peers/kube workloads 240 1 | gzip -9n >cluster/workload/testdata/kube-1.37.0.jsonl.gz
 //
 // The default scale takes the first 80. The nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names.
 //
-// The intended differences are kept out. No pod of a Job is moved or deleted, which is no failure here. A StatefulSet's pods count
-// as having been available, or they would be replaced sooner. Plan gets no budgets, which updates obey here. A scenario ends when a
-// DaemonSet rolls around a node that is not to have a pod, such as one that is down. No pod has AtMostOne, every autoscaler has a
-// behavior, and pods are compared without their names. The generator's comments name the corners that it avoids besides.
-// A scenario also ends at a step that differs after noteIntended has seen the cause of one of the other differences.
+// The intended differences are kept out. No pod of a Job is moved or deleted, which is no failure here. A StatefulSet's
+// pods count as having been available, or they would be replaced sooner. Plan gets no budgets, which updates obey here.
+// A scenario ends when a DaemonSet rolls around a node that is not to have a pod, such as one that is down. No pod has
+// AtMostOne, every autoscaler has a behavior, and pods are compared without their names. The generator's comments name
+// the corners that it avoids besides. A scenario also ends at a step that differs after noteIntended has seen the cause
+// of one of the other differences.
 func TestAsKube(t *testing.T) {
 	name := os.Getenv("CLUSTERPARTS_KUBE")
 	f, err := os.Open(cmp.Or(name, "testdata/kube-1.37.0.jsonl.gz"))
@@ -68,17 +69,24 @@ func TestAsKube(t *testing.T) {
 		if err := lines.Decode(&scenario); err != nil {
 			t.Fatal(err)
 		}
-		k := &kubeReplay{t: t, sets: map[string]*replayedSet{}, nodes: map[string]scheduler.Node{}, claims: map[string]bool{}}
+		k := &kubeReplay{
+			t:      t,
+			sets:   map[string]*replayedSet{},
+			nodes:  map[string]scheduler.Node{},
+			claims: map[string]bool{},
+		}
 		for i, step := range scenario.Steps {
 			k.playStep(step)
 			steps[k.mainSet().Set.Kind]++
-			if pods, status := k.describePods(), k.describeStatus(); !slices.Equal(pods, step.Pods) || !slices.Equal(status, step.Status) {
+			pods, status := k.describePods(), k.describeStatus()
+			if !slices.Equal(pods, step.Pods) || !slices.Equal(status, step.Status) {
 				if k.intended != "" {
 					ended[k.intended]++
 				} else {
 					wrong++
 					if wrong <= 20 {
-						t.Errorf("seed %d step %d, %s:\n%q\n%q\nin Kubernetes:\n%q\n%q", scenario.Seed, i, k.mainSet().Set.Kind, pods, status, step.Pods, step.Status)
+						t.Errorf("seed %d step %d, %s:\n%q\n%q\nin Kubernetes:\n%q\n%q",
+							scenario.Seed, i, k.mainSet().Set.Kind, pods, status, step.Pods, step.Status)
 					}
 				}
 				break
@@ -132,7 +140,8 @@ func (k *kubeReplay) playStep(step kubeStep) {
 	}
 	for _, pod := range step.To {
 		k.makeHappen(step.Event, pod)
-		if kind := k.mainSet().Set.Kind; kind == Deployment || kind == StatefulSet { // their controllers got them one by one
+		if kind := k.mainSet().Set.Kind; kind == Deployment || kind == StatefulSet {
+			// Their controllers got them one by one.
 			k.planToRest()
 		}
 	}
@@ -218,7 +227,8 @@ func (k *kubeReplay) planSet(s *replayedSet) (changed bool) {
 		k.t.Fatal(err)
 	}
 	k.noteIntended(in, c)
-	changed = !reflect.DeepEqual(s.Status, c.Status) || len(c.Create)+len(c.Delete)+len(c.CreateJobs)+len(c.DeleteJobs) > 0
+	changed = !reflect.DeepEqual(s.Status, c.Status) ||
+		len(c.Create)+len(c.Delete)+len(c.CreateJobs)+len(c.DeleteJobs) > 0
 	s.Status, s.due = c.Status, (time.Time{})
 	if c.Again > 0 {
 		s.due = k.now.Add(c.Again)
@@ -262,7 +272,9 @@ func (k *kubeReplay) noteIntended(in Input, c Changes) {
 			switch {
 			case kept && (set.Unordered || set.Kind == DaemonSet && set.MaxSurge.isNone()):
 				k.intended = "a young pod stays"
-			case kept && set.Kind == Deployment && slices.ContainsFunc(c.Delete, func(q Pod) bool { return !q.isHealthy() && q.Origin.Template != p.Origin.Template }):
+			case kept && set.Kind == Deployment && slices.ContainsFunc(c.Delete, func(q Pod) bool {
+				return !q.isHealthy() && q.Origin.Template != p.Origin.Template
+			}):
 				k.intended = "an unready pod goes before a young one"
 			}
 		}
@@ -283,7 +295,9 @@ func (k *kubeReplay) noteIntended(in Input, c Changes) {
 	}
 	if set.Autoscale.isDue(in.Status, k.now) {
 		for _, t := range set.Autoscale.Targets {
-			if total := in.Readings[t.Metric].Set; total != nil && t.Value > 0 && *total > t.Value && ceilPods(*total/t.Value*float64(s.Ready)) < in.Status.Replicas {
+			total := in.Readings[t.Metric].Set
+			if total != nil && t.Value > 0 && *total > t.Value &&
+				ceilPods(*total/t.Value*float64(s.Ready)) < in.Status.Replicas {
 				k.intended = "no shrinking above the target"
 			}
 		}
@@ -355,7 +369,8 @@ func (k *kubeReplay) makeHappen(event, to string) {
 	}
 }
 
-// rankNodes begins the name of each node with a letter, so that Plan comes first to those that Kubernetes has chosen at random.
+// rankNodes begins the name of each node with a letter, so that Plan comes first to those that Kubernetes has chosen at
+// random.
 func (k *kubeReplay) rankNodes(in *Input) {
 	onNode := func(pods []string, node string) []string {
 		return slices.DeleteFunc(slices.Clone(pods), func(p string) bool { return !strings.HasPrefix(p, node) })
@@ -412,7 +427,8 @@ func (k *kubeReplay) describeStatus() (all []string) {
 	set := k.mainSet()
 	switch s := set.Status; s.Kind {
 	case Deployment:
-		note("replicas %d, active %d, updated %d, ready %d, available %d", s.Replicas, s.Active, s.Updated, s.Ready, s.Available)
+		note("replicas %d, active %d, updated %d, ready %d, available %d",
+			s.Replicas, s.Active, s.Updated, s.Ready, s.Available)
 		note("%s", s.State)
 		for _, t := range s.Templates {
 			if set.Set.Strategy == RollingUpdate && (t.Replicas > 0 || s.State == Complete && s.Stopping == 0) {
@@ -422,7 +438,9 @@ func (k *kubeReplay) describeStatus() (all []string) {
 	case StatefulSet:
 		note("replicas %d, ready %d, available %d", s.Replicas, s.Ready, s.Available)
 		for name := range k.claims {
-			if !set.Set.DeleteClaimsOnScaleDown || slices.ContainsFunc(set.Pods, func(p Pod) bool { return slices.Contains(p.Claims, name) }) {
+			if !set.Set.DeleteClaimsOnScaleDown || slices.ContainsFunc(set.Pods, func(p Pod) bool {
+				return slices.Contains(p.Claims, name)
+			}) {
 				note("claim %s", name)
 			}
 		}

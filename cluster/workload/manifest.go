@@ -18,26 +18,27 @@ var workloadVersions = map[string][]string{
 	"Job": {"batch/v1"}, "CronJob": {"batch/v1"}, "ReplicationController": {"v1"},
 }
 
-// FromManifest converts the JSON manifest of a Deployment, ReplicaSet, ReplicationController, StatefulSet, DaemonSet, Job or CronJob,
-// with the defaults of Kubernetes' API server. The second and third become a Deployment, so a new template replaces their pods. A
-// manifest without replicas begins with one pod, and keeps the number that it has later.
+// FromManifest converts the JSON manifest of a Deployment, ReplicaSet, ReplicationController, StatefulSet, DaemonSet,
+// Job or CronJob, with the defaults of Kubernetes' API server. The second and third become a Deployment, so a new
+// template replaces their pods. A manifest without replicas begins with one pod, and keeps the number that it has
+// later.
 //
-// Set.Pod has the first container as its main one, and the requests of all. A container's Command is command and args. A
-// variable from the field metadata.name, metadata.namespace, status.podIP or spec.nodeName becomes $(POD_NAME), $(POD_NAMESPACE),
-// $(POD_IP) or $(NODE_NAME), which cluster.Processes expands; or $(=NODE_NAME) and so on, if the container has its own
-// variable of that name. Set.Manifest is the whole template, with sorted keys and without
-// default values, so any change of its meaning replaces the pods and a change of its layout does not.
+// Set.Pod has the first container as its main one, and the requests of all. A container's Command is command and args.
+// A variable from the field metadata.name, metadata.namespace, status.podIP or spec.nodeName becomes $(POD_NAME),
+// $(POD_NAMESPACE), $(POD_IP) or $(NODE_NAME), which cluster.Processes expands; or $(=NODE_NAME) and so on, if the
+// container has its own variable of that name. Set.Manifest is the whole template, with sorted keys and without default
+// values, so any change of its meaning replaces the pods and a change of its layout does not.
 //
-// Nor does a later version that reads more of the template, if this function is called by Owner.Set, as for Tables.Manifests,
-// or its result is given to [Plan]. The caller may change Set.Pod. A Set that is stored as JSON, as in Tables.Sets, counts as
-// written field by field.
+// Nor does a later version that reads more of the template, if this function is called by Owner.Set, as for
+// Tables.Manifests, or its result is given to [Plan]. The caller may change Set.Pod. A Set that is stored as JSON, as
+// in Tables.Sets, counts as written field by field.
 //
-// Set.Unread has the paths of the fields that take no effect, such as managedBy and any unknown field; and of those that are in
-// Set.Pod but are up to the runner, such as further containers, volumes other than claims, and securityContext. See [Runtime].
-// Status and the metadata that an API server writes are not listed. The error joins
-// a *clusterparts.FieldError, with Kubernetes' path, for each invalid field, and for an unknown one that is one letter away from
-// a field that would take effect. Such a slip in a selector or in placement, and any fault in a field that is up to the runner, is only
-// listed here, and refused by [Table]'s Put and Update.
+// Set.Unread has the paths of the fields that take no effect, such as managedBy and any unknown field; and of those
+// that are in Set.Pod but are up to the runner, such as further containers, volumes other than claims, and
+// securityContext. See [Runtime]. Status and the metadata that an API server writes are not listed. The error joins a
+// *clusterparts.FieldError, with Kubernetes' path, for each invalid field, and for an unknown one that is one letter
+// away from a field that would take effect. Such a slip in a selector or in placement, and any fault in a field that is
+// up to the runner, is only listed here, and refused by [Table]'s Put and Update.
 func FromManifest(data json.RawMessage) (Set, error) {
 	first, err := readSet(data, false)
 	if err != nil || len(first.Unread) == 0 {
@@ -54,8 +55,9 @@ func FromManifest(data json.RawMessage) (Set, error) {
 	return s, nil
 }
 
-// readSet makes one of two readings. The first has a pod's first container alone, and no volumes but claims: that is what an
-// application's own Run may rely on, and all that earlier releases have checked in the rows that they stored. The other is whole.
+// readSet makes one of two readings. The first has a pod's first container alone, and no volumes but claims: that is
+// what an application's own Run may rely on, and all that earlier releases have checked in the rows that they stored.
+// The other is whole.
 func readSet(data json.RawMessage, whole bool) (Set, error) {
 	r, err := openManifest(data, workloadVersions)
 	if err != nil {
@@ -109,8 +111,8 @@ func (r *manifestReader) readTemplate(spec jsonObject, s *Set) {
 	s.converted = &conversion{template: slices.Clone(s.Manifest), pod: encodeTree(s.Pod)}
 }
 
-// readSelectedTemplate reads what the kinds of apps/v1 have in common. Pods belong to their set by Pod.Owner, so the selector
-// is only checked.
+// readSelectedTemplate reads what the kinds of apps/v1 have in common. Pods belong to their set by Pod.Owner, so the
+// selector is only checked.
 func (r *manifestReader) readSelectedTemplate(spec jsonObject, s *Set) {
 	s.MinReady = spec.takeSeconds("minReadySeconds", 0)
 	r.readTemplate(spec, s)
@@ -160,7 +162,9 @@ func (a Amount) isNone() bool { return a == 0 || a == Percent(0) }
 
 func (r *manifestReader) readDeployment(spec jsonObject, s *Set) {
 	r.readSelectedTemplate(spec, s)
-	s.Replicas, s.Paused, s.History = spec.takeInt("replicas", 1, 0, maxPods), spec.takeBool("paused"), readHistoryLimit(spec)
+	s.Replicas = spec.takeInt("replicas", 1, 0, maxPods)
+	s.Paused = spec.takeBool("paused")
+	s.History = readHistoryLimit(spec)
 	s.ProgressDeadline = spec.takeSeconds("progressDeadlineSeconds", 600)
 	switch {
 	case s.ProgressDeadline <= s.MinReady:
@@ -169,7 +173,8 @@ func (r *manifestReader) readDeployment(spec jsonObject, s *Set) {
 		s.ProgressDeadline = -1
 	}
 	if rolling, ok := readStrategy(spec.takeObject("strategy"), Recreate, s); ok {
-		s.MaxSurge, s.MaxUnavailable = rolling.takeAmount("maxSurge", Percent(25), 10_000), rolling.takeAmount("maxUnavailable", Percent(25), 100)
+		s.MaxSurge = rolling.takeAmount("maxSurge", Percent(25), 10_000)
+		s.MaxUnavailable = rolling.takeAmount("maxUnavailable", Percent(25), 100)
 		if s.MaxSurge.isNone() && s.MaxUnavailable.isNone() {
 			r.Add(rolling.pathOf("maxUnavailable"), "must not be 0 when maxSurge is 0")
 		}
@@ -182,7 +187,9 @@ func (r *manifestReader) readStatefulSet(spec jsonObject, s *Set) {
 	}
 	r.readSelectedTemplate(spec, s)
 	spec.convertsTo("serviceName", "pod.service")
-	s.Pod.Service, s.Replicas, s.History = spec.takeString("serviceName"), spec.takeInt("replicas", 1, 0, maxPods), readHistoryLimit(spec)
+	s.Pod.Service = spec.takeString("serviceName")
+	s.Replicas = spec.takeInt("replicas", 1, 0, maxPods)
+	s.History = readHistoryLimit(spec)
 	s.Unordered = takeOneOf(spec, "podManagementPolicy", "OrderedReady", "Parallel") == "Parallel"
 	s.FirstOrdinal = spec.takeObject("ordinals").takeInt("start", 0, 0, maxPods)
 	retention := spec.takeObject("persistentVolumeClaimRetentionPolicy")
@@ -201,7 +208,8 @@ func (r *manifestReader) readDaemonSet(spec jsonObject, s *Set) {
 	r.readSelectedTemplate(spec, s)
 	s.History = readHistoryLimit(spec)
 	if rolling, ok := readStrategy(spec.takeObject("updateStrategy"), OnDelete, s); ok {
-		s.MaxSurge, s.MaxUnavailable = rolling.takeAmount("maxSurge", 0, 100), rolling.takeAmount("maxUnavailable", 1, 100)
+		s.MaxSurge = rolling.takeAmount("maxSurge", 0, 100)
+		s.MaxUnavailable = rolling.takeAmount("maxUnavailable", 1, 100)
 		if s.MaxSurge.isNone() == s.MaxUnavailable.isNone() {
 			r.Add(rolling.pathOf("maxUnavailable"), "must be 0 if maxSurge is not, and must not be 0 if maxSurge is")
 		}
@@ -217,7 +225,8 @@ var (
 func (r *manifestReader) readJob(spec jsonObject, s *Set) {
 	manual := spec.takeBool("manualSelector")
 	if !manual {
-		labels, _ := pickFields(pickFields(spec.fields["template"], "metadata")["metadata"], "labels")["labels"].(map[string]any)
+		labels, _ := pickFields(pickFields(spec.fields["template"], "metadata")["metadata"],
+			"labels")["labels"].(map[string]any)
 		jsonObject{fields: labels}.dropFields(slices.Concat(jobNameLabels, jobUIDLabels)...)
 	}
 	r.readTemplate(spec, s)
@@ -246,7 +255,8 @@ func (r *manifestReader) readJob(spec jsonObject, s *Set) {
 	r.readJobPolicy(spec, s)
 	if s.Policy.countsByIndex() {
 		s.Retries = math.MaxInt32
-	} else if spec.hasField("backoffLimitPerIndex") { // in a stored row with a faulty policy, which is not to retry for ever
+	} else if spec.hasField("backoffLimitPerIndex") {
+		// In a stored row with a faulty policy, which is not to retry for ever.
 		spec.dropIfEqual("backoffLimit", math.MaxInt32)
 		spec.markUnread("backoffLimitPerIndex")
 		perIndex := spec.takeInt("backoffLimitPerIndex", 0, 0, math.MaxInt32)
@@ -264,7 +274,9 @@ func (r *manifestReader) readCronJob(spec jsonObject, s *Set) {
 	spec.requireFields("schedule", "jobTemplate")
 	spec.convertsTo("schedule", "schedule")
 	spec.convertsTo("timeZone", "timeZone")
-	s.Schedule, s.TimeZone, s.Paused = spec.takeString("schedule"), spec.takeString("timeZone"), spec.takeBool("suspend")
+	s.Schedule = spec.takeString("schedule")
+	s.TimeZone = spec.takeString("timeZone")
+	s.Paused = spec.takeBool("suspend")
 	s.Concurrency = takeOneOf(spec, "concurrencyPolicy", Allow, Forbid, Replace)
 	s.StartingDeadline = spec.takeTimeLimit("startingDeadlineSeconds")
 	s.KeepSucceeded = spec.takeCount("successfulJobsHistoryLimit", 3, math.MaxInt32)
@@ -282,7 +294,12 @@ func (r *manifestReader) readCronJob(spec jsonObject, s *Set) {
 }
 
 func manifestOwner() Owner[json.RawMessage] {
-	return Owner[json.RawMessage]{Prefix: manifestPrefix, Set: FromManifest, Rollback: restoreTemplate, checkKey: checkManifestKey}
+	return Owner[json.RawMessage]{
+		Prefix:   manifestPrefix,
+		Set:      FromManifest,
+		Rollback: restoreTemplate,
+		checkKey: checkManifestKey,
+	}
 }
 
 // checkManifestKey refuses a row whose key is not the kind/namespace/name of its manifest.
@@ -294,7 +311,8 @@ func checkManifestKey(key string, data json.RawMessage) error {
 	if json.Unmarshal(data, &m) != nil || m.Kind == "" || m.Metadata.Name == "" {
 		return nil // converting it gives the better error
 	}
-	if want := strings.Join([]string{m.Kind, cmp.Or(m.Metadata.Namespace, "default"), m.Metadata.Name}, "/"); key != want {
+	want := strings.Join([]string{m.Kind, cmp.Or(m.Metadata.Namespace, "default"), m.Metadata.Name}, "/")
+	if key != want {
 		return fieldError("Manifest", key, "key", "must be the manifest's kind/namespace/name, "+want)
 	}
 	return nil

@@ -41,13 +41,16 @@ func decodeAutoscaler(data []byte) (autoscaler, error) {
 	target := spec.takeObject("scaleTargetRef")
 	target.requireFields("kind", "name")
 	target.dropFields("apiVersion")
-	a.target = takeOneOf(target, "kind", "Deployment", "ReplicaSet", "ReplicationController", "StatefulSet") + "/" + r.namespace + "/" + target.takeString("name")
+	a.target = takeOneOf(target, "kind", "Deployment", "ReplicaSet", "ReplicationController", "StatefulSet") + "/" +
+		r.namespace + "/" + target.takeString("name")
 	a.Max = spec.takeInt("maxReplicas", maxPods, 1, maxPods)
 	a.Min = spec.takeInt("minReplicas", 1, 0, a.Max)
 	cpu := 80
 	if r.version == "autoscaling/v1" {
 		cpu = spec.takeInt("targetCPUUtilizationPercentage", cpu, 1, math.MaxInt32)
-		for _, name := range []string{"autoscaling.alpha.kubernetes.io/metrics", "autoscaling.alpha.kubernetes.io/behavior"} {
+		for _, name := range []string{
+			"autoscaling.alpha.kubernetes.io/metrics", "autoscaling.alpha.kubernetes.io/behavior",
+		} {
 			if r.annotations[name] != "" { // what v1 has no field for
 				r.unread = append(r.unread, "metadata.annotations."+name)
 			}
@@ -57,7 +60,8 @@ func decodeAutoscaler(data []byte) (autoscaler, error) {
 			a.readMetric(metric)
 		}
 		behavior := spec.takeObject("behavior")
-		a.Up, a.Down = readScalingRules(behavior.takeObject("scaleUp")), readScalingRules(behavior.takeObject("scaleDown"))
+		a.Up = readScalingRules(behavior.takeObject("scaleUp"))
+		a.Down = readScalingRules(behavior.takeObject("scaleDown"))
 	}
 	if len(a.Targets) == 0 {
 		a.Targets = []Target{{Metric: "cpu", Utilization: cpu}}
@@ -90,7 +94,8 @@ func (a *autoscaler) readMetric(metric jsonObject) {
 		a.wholeSet = true
 	}
 	named.requireFields("name")
-	t, target := Target{Metric: notInMetricNames.ReplaceAllString(named.takeString("name"), "_")}, source.takeObject("target")
+	t := Target{Metric: notInMetricNames.ReplaceAllString(named.takeString("name"), "_")}
+	target := source.takeObject("target")
 	t.stepsPerUnit = 1000
 	if t.Metric == "cpu" && strings.HasSuffix(kind, "Resource") { // reported in millicores, like requests
 		t.stepsPerUnit = 1
@@ -125,7 +130,10 @@ func readScalingRules(o jsonObject) (rules ScalingRules) {
 	for _, policy := range o.takeObjects("policies") {
 		policy.requireFields("type", "value", "periodSeconds")
 		n := min(policy.takeInt("value", 1, 1, math.MaxInt32), maxPods)
-		rate := ScalingRate{Pods: Amount(n), Per: time.Duration(policy.takeInt("periodSeconds", 1, 1, 1800)) * time.Second}
+		rate := ScalingRate{
+			Pods: Amount(n),
+			Per:  time.Duration(policy.takeInt("periodSeconds", 1, 1, 1800)) * time.Second,
+		}
 		if takeOneOf(policy, "type", "Pods", "Percent") == "Percent" {
 			rate.Pods = Percent(n)
 		}
@@ -148,7 +156,8 @@ func (a autoscaler) applyToSet(s Set) Set {
 		if t.Utilization == 0 || s.Pod.Requests[t.Metric] > 0 {
 			scale.Targets = append(scale.Targets, t)
 		} else { // like a metric without a reading, it may need every pod
-			s.Unread = append(s.Unread, fmt.Sprintf("%s: the utilization of %s, which the pods do not request", a.key, t.Metric))
+			s.Unread = append(s.Unread, fmt.Sprintf("%s: the utilization of %s, which the pods do not request",
+				a.key, t.Metric))
 			scale.Down.Disabled = true
 		}
 	}
@@ -177,7 +186,9 @@ func (c *ownerController) watchTargets(ctx context.Context, due func(string)) er
 }
 
 // applyAutoscaler returns the set of a row with the autoscaler that names it. Of several, the first by name counts.
-func (c autoscalerCache) applyAutoscaler(ctx context.Context, key string, written raftstore.Revision, s Set) (Set, error) {
+func (c autoscalerCache) applyAutoscaler(
+	ctx context.Context, key string, written raftstore.Revision, s Set,
+) (Set, error) {
 	if err := c.WaitRevision(ctx, written); err != nil { // they may have come in one transaction
 		return s, err
 	}
@@ -209,8 +220,8 @@ func admitAutoscaler(tx *raftstore.Tx, key string, row any) error {
 	return checkNewTarget(tx, a)
 }
 
-// UnreadFields returns the paths of the fields that take no effect in a manifest for [Tables.Manifests], which takes the kinds of
-// [FromManifest] and HorizontalPodAutoscalers. The error is that of FromManifest.
+// UnreadFields returns the paths of the fields that take no effect in a manifest for [Tables.Manifests], which takes
+// the kinds of [FromManifest] and HorizontalPodAutoscalers. The error is that of FromManifest.
 func UnreadFields(data json.RawMessage) ([]string, error) {
 	if t, _ := manifest.Kind(data); t.Kind == autoscalerKind {
 		a, err := decodeAutoscaler(data)

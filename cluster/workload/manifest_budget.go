@@ -7,8 +7,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// BudgetFromManifest converts the JSON manifest of a policy/v1 PodDisruptionBudget, and also returns the paths of the fields that
-// the Budget leaves out. The error joins a *clusterparts.FieldError for each invalid field.
+// BudgetFromManifest converts the JSON manifest of a policy/v1 PodDisruptionBudget, and also returns the paths of the
+// fields that the Budget leaves out. The error joins a *clusterparts.FieldError for each invalid field.
 func BudgetFromManifest(data json.RawMessage) (b Budget, unread []string, err error) {
 	r, err := openManifest(data, map[string][]string{"PodDisruptionBudget": {"policy/v1"}})
 	if err != nil {
@@ -25,10 +25,12 @@ func BudgetFromManifest(data json.RawMessage) (b Budget, unread []string, err er
 		if spec.hasField("maxUnavailable") {
 			r.Add("spec", "must not have both minAvailable and maxUnavailable")
 		}
-		b.MinAvailable = cmp.Or(spec.takeAmount("minAvailable", 0, 100), Percent(0)) // 0 would stand for an absent field
+		// 0 would stand for an absent field.
+		b.MinAvailable = cmp.Or(spec.takeAmount("minAvailable", 0, 100), Percent(0))
 	}
 	b.MaxUnavailable = spec.takeAmount("maxUnavailable", 0, 100)
-	b.AlwaysEvictUnready = takeOneOf(spec, "unhealthyPodEvictionPolicy", "IfHealthyBudget", "AlwaysAllow") == "AlwaysAllow"
+	b.AlwaysEvictUnready = takeOneOf(spec, "unhealthyPodEvictionPolicy", "IfHealthyBudget",
+		"AlwaysAllow") == "AlwaysAllow"
 	unread, err = r.finishReading(b.Validate)
 	if err != nil {
 		return Budget{}, nil, err

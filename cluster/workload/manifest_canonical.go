@@ -6,34 +6,69 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// The canonical form is what identifies a template, so it must never change: that would replace pods. A reader that needs
-// further defaults applies them after Set.Manifest has been encoded.
+// The canonical form is what identifies a template, so it must never change: that would replace pods. A reader that
+// needs further defaults applies them after Set.Manifest has been encoded.
 
 // templateDefaults has, as JSON, the values that mean the same as an absent field. The keys are paths without indexes.
 var templateDefaults = map[string]string{
-	"metadata": "{}", "metadata.labels": "{}", "metadata.annotations": "{}",
+	"metadata":             "{}",
+	"metadata.labels":      "{}",
+	"metadata.annotations": "{}",
 
-	"spec.restartPolicy": `"Always"`, "spec.terminationGracePeriodSeconds": "30", "spec.dnsPolicy": `"ClusterFirst"`,
-	"spec.schedulerName": `"default-scheduler"`, "spec.serviceAccountName": `"default"`, "spec.enableServiceLinks": "true",
-	"spec.preemptionPolicy": `"PreemptLowerPriority"`, "spec.priority": "0", "spec.priorityClassName": `""`,
-	"spec.hostNetwork": "false", "spec.hostPID": "false", "spec.hostIPC": "false", "spec.securityContext": "{}",
-	"spec.affinity": "{}", "spec.nodeSelector": "{}", "spec.resources": "{}", "spec.tolerations.value": `""`,
+	"spec.restartPolicy":                 `"Always"`,
+	"spec.terminationGracePeriodSeconds": "30",
+	"spec.dnsPolicy":                     `"ClusterFirst"`,
+	"spec.schedulerName":                 `"default-scheduler"`,
+	"spec.serviceAccountName":            `"default"`,
+	"spec.enableServiceLinks":            "true",
+	"spec.preemptionPolicy":              `"PreemptLowerPriority"`,
+	"spec.priority":                      "0",
+	"spec.priorityClassName":             `""`,
+	"spec.hostNetwork":                   "false",
+	"spec.hostPID":                       "false",
+	"spec.hostIPC":                       "false",
+	"spec.securityContext":               "{}",
+	"spec.affinity":                      "{}",
+	"spec.nodeSelector":                  "{}",
+	"spec.resources":                     "{}",
+	"spec.tolerations.value":             `""`,
 
-	"spec.volumes.configMap.defaultMode": "420", "spec.volumes.secret.defaultMode": "420", "spec.volumes.projected.defaultMode": "420",
-	"spec.volumes.downwardAPI.defaultMode": "420", "spec.volumes.downwardAPI.items.fieldRef.apiVersion": `"v1"`,
-	"spec.volumes.hostPath.type": `""`, "spec.volumes.emptyDir.medium": `""`, "spec.volumes.persistentVolumeClaim.readOnly": "false",
+	"spec.volumes.configMap.defaultMode":                                   "420",
+	"spec.volumes.secret.defaultMode":                                      "420",
+	"spec.volumes.projected.defaultMode":                                   "420",
+	"spec.volumes.downwardAPI.defaultMode":                                 "420",
+	"spec.volumes.downwardAPI.items.fieldRef.apiVersion":                   `"v1"`,
+	"spec.volumes.hostPath.type":                                           `""`,
+	"spec.volumes.emptyDir.medium":                                         `""`,
+	"spec.volumes.persistentVolumeClaim.readOnly":                          "false",
 	"spec.volumes.projected.sources.downwardAPI.items.fieldRef.apiVersion": `"v1"`,
 	"spec.volumes.projected.sources.serviceAccountToken.expirationSeconds": "3600",
 
-	"container.terminationMessagePath": `"/dev/termination-log"`, "container.terminationMessagePolicy": `"File"`,
-	"container.stdin": "false", "container.stdinOnce": "false", "container.tty": "false", "container.securityContext": "{}",
-	"container.resources": "{}", "container.resources.requests": "{}", "container.resources.limits": "{}",
-	"container.ports.protocol": `"TCP"`, "container.volumeMounts.readOnly": "false", "container.env.value": `""`,
-	"container.env.valueFrom.fieldRef.apiVersion": `"v1"`, "container.env.valueFrom.resourceFieldRef.divisor": `"0"`,
-	"container.lifecycle.preStop.httpGet.scheme": `"HTTP"`, "container.lifecycle.postStart.httpGet.scheme": `"HTTP"`,
+	"container.terminationMessagePath":                 `"/dev/termination-log"`,
+	"container.terminationMessagePolicy":               `"File"`,
+	"container.stdin":                                  "false",
+	"container.stdinOnce":                              "false",
+	"container.tty":                                    "false",
+	"container.securityContext":                        "{}",
+	"container.resources":                              "{}",
+	"container.resources.requests":                     "{}",
+	"container.resources.limits":                       "{}",
+	"container.ports.protocol":                         `"TCP"`,
+	"container.volumeMounts.readOnly":                  "false",
+	"container.env.value":                              `""`,
+	"container.env.valueFrom.fieldRef.apiVersion":      `"v1"`,
+	"container.env.valueFrom.resourceFieldRef.divisor": `"0"`,
+	"container.lifecycle.preStop.httpGet.scheme":       `"HTTP"`,
+	"container.lifecycle.postStart.httpGet.scheme":     `"HTTP"`,
 
-	"probe.initialDelaySeconds": "0", "probe.timeoutSeconds": "1", "probe.periodSeconds": "10", "probe.successThreshold": "1",
-	"probe.failureThreshold": "3", "probe.httpGet.scheme": `"HTTP"`, "probe.httpGet.path": `"/"`, "probe.grpc.service": `""`,
+	"probe.initialDelaySeconds": "0",
+	"probe.timeoutSeconds":      "1",
+	"probe.periodSeconds":       "10",
+	"probe.successThreshold":    "1",
+	"probe.failureThreshold":    "3",
+	"probe.httpGet.scheme":      `"HTTP"`,
+	"probe.httpGet.path":        `"/"`,
+	"probe.grpc.service":        `""`,
 }
 
 // sharedPaths are the short paths of the types that occur in several places.
@@ -42,8 +77,9 @@ var sharedPaths = map[string]string{
 	"container.readinessProbe": "probe", "container.livenessProbe": "probe", "container.startupProbe": "probe",
 }
 
-// canonicalizeTemplate removes from a pod template what the API server would add, and writes quantities in one way. A manifest
-// and what kubectl get makes of it then have the same template. Values of the wrong type stay, for the reader to refuse.
+// canonicalizeTemplate removes from a pod template what the API server would add, and writes quantities in one way. A
+// manifest and what kubectl get makes of it then have the same template. Values of the wrong type stay, for the reader
+// to refuse.
 func canonicalizeTemplate(value any, path string) {
 	if short, ok := sharedPaths[path]; ok {
 		path = short
@@ -64,7 +100,8 @@ func canonicalizeTemplate(value any, path string) {
 		if image, _ := fields["image"].(string); fields["imagePullPolicy"] == defaultPullPolicy(image) {
 			delete(fields, "imagePullPolicy")
 		}
-	case "container.resources.requests", "container.resources.limits", "spec.resources.requests", "spec.resources.limits":
+	case "container.resources.requests", "container.resources.limits", "spec.resources.requests",
+		"spec.resources.limits":
 		for name, quantity := range fields {
 			fields[name] = canonicalQuantity(name, quantity)
 		}
@@ -72,7 +109,8 @@ func canonicalizeTemplate(value any, path string) {
 	for name, field := range fields {
 		at := joinPath(path, name)
 		canonicalizeTemplate(field, at)
-		if byDefault, ok := templateDefaults[at]; isNullOrEmptyList(field) || ok && string(encodeTree(field)) == byDefault {
+		byDefault, ok := templateDefaults[at]
+		if isNullOrEmptyList(field) || ok && string(encodeTree(field)) == byDefault {
 			delete(fields, name)
 		}
 	}

@@ -12,9 +12,10 @@ import (
 
 const annotationClass = "volume.beta.kubernetes.io/storage-class" // it precedes storageClassName
 
-// ClaimFromManifest converts the JSON manifest of a v1 PersistentVolumeClaim, and also returns the paths of the fields that take no
-// effect. With a dataSource or the volumeMode Block, the Claim has Other. A claim that kubectl has exported loses its volumeName if
-// that was provisioned. The error joins a *clusterparts.FieldError for each invalid field.
+// ClaimFromManifest converts the JSON manifest of a v1 PersistentVolumeClaim, and also returns the paths of the fields
+// that take no effect. With a dataSource or the volumeMode Block, the Claim has Other. A claim that kubectl has
+// exported loses its volumeName if that was provisioned. The error joins a *clusterparts.FieldError for each invalid
+// field.
 func ClaimFromManifest(data json.RawMessage) (c Claim, unread []string, err error) {
 	r, err := openManifest(data, map[string][]string{"PersistentVolumeClaim": {"v1"}})
 	if err != nil {
@@ -83,7 +84,8 @@ func readClaimChoice(spec jsonObject, c *Claim) {
 	}
 	var selector *clusterparts.Selector
 	decode := func(data []byte) error { return json.Unmarshal(data, &selector) }
-	if value := spec.takeValue("selector"); value != nil && spec.r.decodeKnownFields(spec.pathOf("selector"), value, decode) && !selector.Empty() {
+	value := spec.takeValue("selector")
+	if value != nil && spec.r.decodeKnownFields(spec.pathOf("selector"), value, decode) && !selector.Empty() {
 		c.Selector = selector.String()
 		spec.r.Check(spec.pathOf("selector"), checkClaimSelector(c.Selector))
 	}

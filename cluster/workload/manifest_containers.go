@@ -18,8 +18,9 @@ type containerReader struct {
 	object    jsonObject
 	into      *Container
 
-	resources    map[string]map[string]any // quantities by container and by a name such as "limits.cpu"
-	unnamedPorts map[string]string         // by their names, the numbers of the ports whose name another container has taken
+	resources map[string]map[string]any // quantities by container and by a name such as "limits.cpu"
+	// By their names, the numbers of the ports whose name another container has taken.
+	unnamedPorts map[string]string
 }
 
 // readContainers makes the first of spec.containers the main one. It precedes the reading of volumes.
@@ -98,7 +99,8 @@ func collectResources(spec jsonObject) map[string]map[string]any {
 	return all
 }
 
-// readContainer raises limits to floor. The ports of a container that does not serve, as an init container, are not the pod's.
+// readContainer raises limits to floor. The ports of a container that does not serve, as an init container, are not the
+// pod's.
 func (r containerReader) readContainer(lifecycle, preStop jsonObject, floor map[string]int64, serves bool) {
 	o, c := r.object, r.into
 	o.requireFields("name")
@@ -140,7 +142,8 @@ func (r containerReader) readContainer(lifecycle, preStop jsonObject, floor map[
 	o.dropFields("securityContext")
 }
 
-// readRequests follows readPlacement, which has added them up and reported what is invalid. As in Kubernetes, a limit stands in for one.
+// readRequests follows readPlacement, which has added them up and reported what is invalid. As in Kubernetes, a limit
+// stands in for one.
 func (r containerReader) readRequests() {
 	quantities := r.resources[r.into.Name]
 	for name := range r.pod.Requests {
@@ -163,8 +166,11 @@ func (r containerReader) readPorts() {
 			Name: o.takeString("name"), Port: uint16(o.takeInt("containerPort", 0, 1, math.MaxUint16)),
 			Protocol: takeOneOf(o, "protocol", clusterparts.TCP, clusterparts.UDP, clusterparts.SCTP),
 		}
-		if port.Name != "" && slices.ContainsFunc(ofOthers, func(other clusterparts.PodPort) bool { return other.Name == port.Name }) {
-			r.unnamedPorts[port.Name], port.Name = strconv.Itoa(int(port.Port)), "" // in Kubernetes too, a service finds the first
+		if port.Name != "" && slices.ContainsFunc(ofOthers, func(other clusterparts.PodPort) bool {
+			return other.Name == port.Name
+		}) {
+			// In Kubernetes too, a service finds the first.
+			r.unnamedPorts[port.Name], port.Name = strconv.Itoa(int(port.Port)), ""
 		}
 		p.Ports, r.into.Ports = append(p.Ports, port), append(r.into.Ports, port.Port)
 		if !r.whole {
@@ -174,7 +180,11 @@ func (r containerReader) readPorts() {
 		if host := uint16(o.takeInt("hostPort", 0, 0, math.MaxUint16)); host != 0 && !p.HostNetwork {
 			o.markNeedsNamespaces("hostPort")
 			if host != port.Port {
-				p.PortMappings = append(p.PortMappings, PortMapping{Host: host, Pod: port.Port, Protocol: port.Protocol})
+				p.PortMappings = append(p.PortMappings, PortMapping{
+					Host:     host,
+					Pod:      port.Port,
+					Protocol: port.Protocol,
+				})
 			}
 		}
 	}
@@ -182,14 +192,17 @@ func (r containerReader) readPorts() {
 
 // readLimits adds to limits, and raises each to its floor.
 func (r podReader) readLimits(resources jsonObject, limits *map[string]int64, floor map[string]int64) {
-	requests := expectJSON[map[string]any](r.manifestReader, resources.pathOf("requests"), resources.takeValue("requests"), "an object")
-	for name, value := range expectJSON[map[string]any](r.manifestReader, resources.pathOf("limits"), resources.takeValue("limits"), "an object") {
+	requests := expectJSON[map[string]any](r.manifestReader, resources.pathOf("requests"),
+		resources.takeValue("requests"), "an object")
+	for name, value := range expectJSON[map[string]any](r.manifestReader, resources.pathOf("limits"),
+		resources.takeValue("limits"), "an object") {
 		limit, err := scheduler.ParseQuantity(name, quantityText(value))
 		if err != nil || limit <= 0 || name == r.pod.Share.Resource { // readPlacement has reported what is invalid
 			continue
 		}
 		if request, _ := scheduler.ParseQuantity(name, quantityText(requests[name])); request > limit {
-			r.Addf(resources.pathOf("requests["+name+"]"), "is %v; must be at most the limit, %v", requests[name], value)
+			r.Addf(resources.pathOf("requests["+name+"]"), "is %v; must be at most the limit, %v",
+				requests[name], value)
 		}
 		if *limits == nil {
 			*limits = map[string]int64{}

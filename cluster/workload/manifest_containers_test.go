@@ -57,47 +57,102 @@ func TestAllOfAPodIsRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	security := Security{
-		User: new(5), FSGroup: new(6), FSGroupAtRoot: true, ReadOnlyClaims: []string{"one"}, Seccomp: "Localhost/a.json",
-		Other: []string{"runtimeClassName", "seccompProfile"},
+		User:           new(5),
+		FSGroup:        new(6),
+		FSGroupAtRoot:  true,
+		ReadOnlyClaims: []string{"one"},
+		Seccomp:        "Localhost/a.json",
+		Other:          []string{"runtimeClassName", "seccompProfile"},
 	}
 	expectSameJSON(t, "the pod", p, Pod{
-		Namespace: "default", Name: "p", HostPID: true, SharePID: true, RuntimeClass: "gvisor", Priority: 2_000_001_000, ServiceAccount: "app",
-		API:         APIAccess{MountToken: new(false)},
-		PullSecrets: []string{"hub"}, HostAliases: []HostAlias{{"10.0.0.1", []string{"a.example"}}},
-		Resolver: Resolver{Search: []string{"example.org"}, Options: []string{"ndots:2", "rotate"}},
-		Requests: map[string]int64{"cpu": 250, "memory": 5 << 10}, HostPorts: p.HostPorts[:1], PortMappings: []PortMapping{{8080, 80, clusterparts.TCP}},
-		Ports: []clusterparts.PodPort{{Name: "http", Port: 80, Protocol: clusterparts.TCP}, {Port: 9, Protocol: clusterparts.TCP}, {Port: 81, Protocol: clusterparts.TCP}},
+		Namespace:      "default",
+		Name:           "p",
+		HostPID:        true,
+		SharePID:       true,
+		RuntimeClass:   "gvisor",
+		Priority:       2_000_001_000,
+		ServiceAccount: "app",
+		API:            APIAccess{MountToken: new(false)},
+		PullSecrets:    []string{"hub"},
+		HostAliases:    []HostAlias{{"10.0.0.1", []string{"a.example"}}},
+		Resolver:       Resolver{Search: []string{"example.org"}, Options: []string{"ndots:2", "rotate"}},
+		Requests:       map[string]int64{"cpu": 250, "memory": 5 << 10},
+		HostPorts:      p.HostPorts[:1],
+		PortMappings:   []PortMapping{{8080, 80, clusterparts.TCP}},
+		Ports: []clusterparts.PodPort{
+			{Name: "http", Port: 80, Protocol: clusterparts.TCP},
+			{Port: 9, Protocol: clusterparts.TCP},
+			{Port: 81, Protocol: clusterparts.TCP},
+		},
 
-		Container: "web", Image: "web:1", PullPolicy: PullNever, Args: []string{"a", "$(KEY)"}, TTY: true, Stdin: true, Security: security,
-		Limits: map[string]int64{"memory": 1024}, Env: map[string]string{"A": "a", "P_X": "$(P_X) more", "MILLI": "250", "KB": "5"},
+		Container:  "web",
+		Image:      "web:1",
+		PullPolicy: PullNever,
+		Args:       []string{"a", "$(KEY)"},
+		TTY:        true,
+		Stdin:      true,
+		Security:   security,
+		Limits:     map[string]int64{"memory": 1024},
+		Env:        map[string]string{"A": "a", "P_X": "$(P_X) more", "MILLI": "250", "KB": "5"},
 		EnvFrom: []EnvSource{
 			{ConfigMap: "c", Name: "P_"}, {Secret: "s", Optional: true}, {Secret: "s", Key: "k", Name: "KEY"},
 			{Field: "status.hostIP", Name: "HOST"}, {Field: "limits.cpu", Name: "CORES"},
 		},
-		PostStart: &Hook{HTTP: "/warm", Port: "http"}, PreStop: &Hook{Command: []string{"drain"}},
-		Mounts: []Mount{{Volume: "etc", Path: "/etc/a", SubPath: "a"}, {Volume: "dev", Path: "/host", Propagation: "HostToContainer"}},
+		PostStart: &Hook{HTTP: "/warm", Port: "http"},
+		PreStop:   &Hook{Command: []string{"drain"}},
+		Mounts: []Mount{
+			{Volume: "etc", Path: "/etc/a", SubPath: "a"},
+			{Volume: "dev", Path: "/host", Propagation: "HostToContainer"},
+		},
 
 		Init: []Container{{
 			Name: "tune", Image: "tools", Command: []string{"sysctl"},
-			Security: Security{User: new(0), FSGroup: new(6), FSGroupAtRoot: true, Privileged: true, ReadOnlyClaims: []string{"one"}, Other: []string{"runtimeClassName"}},
+			Security: Security{
+				User:           new(0),
+				FSGroup:        new(6),
+				FSGroupAtRoot:  true,
+				Privileged:     true,
+				ReadOnlyClaims: []string{"one"},
+				Other:          []string{"runtimeClassName"},
+			},
 		}, {
-			Name: "proxy", Image: "proxy", Sidecar: true, Ports: []uint16{81}, Startup: &Probe{TCP: true, Port: "81"}, PreStop: &Hook{Sleep: 2 * time.Second},
-			Limits: map[string]int64{"memory": 4096}, Mounts: []Mount{{Volume: "data", Path: "/data", ReadOnly: true}}, Security: security,
+			Name:     "proxy",
+			Image:    "proxy",
+			Sidecar:  true,
+			Ports:    []uint16{81},
+			Startup:  &Probe{TCP: true, Port: "81"},
+			PreStop:  &Hook{Sleep: 2 * time.Second},
+			Limits:   map[string]int64{"memory": 4096},
+			Mounts:   []Mount{{Volume: "data", Path: "/data", ReadOnly: true}},
+			Security: security,
 			Requests: map[string]int64{"memory": 4096},
 		}},
-		Containers: []Container{{Name: "metrics", Image: "metrics", Ports: []uint16{9}, Readiness: &Probe{TCP: true, Port: "9", GRPC: new("s")}, Security: security}},
+		Containers: []Container{
+			{
+				Name:      "metrics",
+				Image:     "metrics",
+				Ports:     []uint16{9},
+				Readiness: &Probe{TCP: true, Port: "9", GRPC: new("s")},
+				Security:  security,
+			},
+		},
 
 		Claims: []string{"one"},
 		Volumes: []Volume{
-			{Name: "tmp", Memory: true, SizeLimit: 1024}, {Name: "plain"}, {Name: "dev", HostPath: "/dev", HostPathType: "Directory"},
-			{Name: "data", Claim: "one"}, {Name: "etc", Files: []FileSource{{ConfigMap: "c", Mode: new(0o400)}}},
+			{Name: "tmp", Memory: true, SizeLimit: 1024},
+			{Name: "plain"},
+			{Name: "dev", HostPath: "/dev", HostPathType: "Directory"},
+			{Name: "data", Claim: "one"},
+			{Name: "etc", Files: []FileSource{{ConfigMap: "c", Mode: new(0o400)}}},
 			{Name: "tls", Files: []FileSource{{Secret: "s", Optional: true, Key: "a", Path: "b/c", Mode: new(0)}}},
 			{Name: "all", Files: []FileSource{{Secret: "s"}, {Field: "metadata.labels", Path: "l"}, {Field: "limits.memory", Container: "proxy", Path: "m"}}},
 		},
 	})
 	expectSameJSON(t, "unread", listUnread(t, withContainers, wholePodManifest), "")
-	expectSameJSON(t, "without namespaces", listUnread(t, Runtime{Containers: true}, wholePodManifest), "containers[0].ports[0].hostPort dnsConfig")
-	if plain := listUnread(t, Runtime{}, wholePodManifest); !strings.Contains(plain, "containers[1]") || !strings.Contains(plain, "volumes[0]") {
+	expectSameJSON(t, "without namespaces",
+		listUnread(t, Runtime{Containers: true}, wholePodManifest), "containers[0].ports[0].hostPort dnsConfig")
+	plain := listUnread(t, Runtime{}, wholePodManifest)
+	if !strings.Contains(plain, "containers[1]") || !strings.Contains(plain, "volumes[0]") {
 		t.Errorf("a plain Run is taken to honour all but %s", plain)
 	}
 }
@@ -140,7 +195,8 @@ func TestFaultsBeyondTheFirstContainerNameTheirFields(t *testing.T) {
 		`dnsConfig: {searches: ["a\nnameserver 10.0.0.1"]}`:                                   "dnsConfig",
 		`dnsPolicy: None`: "dnsConfig",
 	} {
-		_, _, err := PodFromManifest(yamlToJSON(t, "{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {containers: [{name: c}], "+spec+"}}"))
+		_, _, err := PodFromManifest(yamlToJSON(t,
+			"{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {containers: [{name: c}], "+spec+"}}"))
 		if got := strings.Join(listFaultPaths(err), " "); got != "spec."+want {
 			t.Errorf("%s: %v\nwant a fault at %s", spec, err, want)
 		}
@@ -155,7 +211,8 @@ func FuzzWholeReading(f *testing.F) {
 			`"template":{"metadata":{"labels":{"a":"b"}},"spec":` + string(spec) + `}}}`)
 		first, firstErr := readSet(data, false)
 		s, err := FromManifest(data)
-		if (err == nil) != (firstErr == nil) || err == nil && (s.Validate() != nil || s.writtenHash() != first.writtenHash()) {
+		if (err == nil) != (firstErr == nil) ||
+			err == nil && (s.Validate() != nil || s.writtenHash() != first.writtenHash()) {
 			t.Fatalf("%v; the first reading: %v", err, firstErr)
 		}
 		for _, guard := range first.Pod.Security.Guards() {
@@ -220,17 +277,28 @@ func TestVariablesThatDependOnTheirOrderAreReadOrListed(t *testing.T) {
 	)
 	env := func(entries ...string) string { return "env: [" + strings.Join(entries, ", ") + "]" }
 	for container, want := range map[string]string{
-		env(literal, optional): "env[0]", env(literal, secret): "", env(optional, literal): "",
-		env(secret, uses, literal): "env[1].value", env(secret, uses, secret): "env[1].value", env(secret, literal, uses): "", env(secret, uses): "",
-		all + env(uses, literal): "env[0].value", env(uses, literal): "", all + env(uses): "",
-		env(secret, extends, uses, literal): "env[2].value", env(secret, extends, extends, uses): "",
+		env(literal, optional):              "env[0]",
+		env(literal, secret):                "",
+		env(optional, literal):              "",
+		env(secret, uses, literal):          "env[1].value",
+		env(secret, uses, secret):           "env[1].value",
+		env(secret, literal, uses):          "",
+		env(secret, uses):                   "",
+		all + env(uses, literal):            "env[0].value",
+		env(uses, literal):                  "",
+		all + env(uses):                     "",
+		env(secret, extends, uses, literal): "env[2].value",
+		env(secret, extends, extends, uses): "",
 	} {
 		got := listUnread(t, withContainers, manifestText("Deployment", "", "", "image: a, "+container))
 		expectSameJSON(t, container, strings.TrimPrefix(got, "containers[0]."), want)
 	}
 	// The node would add " more" a second time to a copy of P's value.
 	p := convertText(t, manifestText("Deployment", "", "", `args: ["$(P)", "$()"], `+all+env(extends, uses))).Pod
-	expectSameJSON(t, "an extended variable", []any{p.Env, p.Args}, []any{map[string]string{"P": "$(P) more", "Q": "$(P)"}, []string{"$(P)", "$()"}})
+	expectSameJSON(t, "an extended variable", []any{p.Env, p.Args}, []any{
+		map[string]string{"P": "$(P) more", "Q": "$(P)"},
+		[]string{"$(P)", "$()"},
+	})
 }
 
 func TestLabelKeysThatTheTemplateLacksAreUnread(t *testing.T) {
@@ -240,7 +308,8 @@ func TestLabelKeysThatTheTemplateLacksAreUnread(t *testing.T) {
 		"image: a")
 	for _, rt := range []Runtime{{}, withContainers} {
 		expectSameJSON(t, "unread", strings.Fields(listUnread(t, rt, text)), []string{
-			"affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].mismatchLabelKeys[0]", "topologySpreadConstraints[0].matchLabelKeys[1]",
+			"affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].mismatchLabelKeys[0]",
+			"topologySpreadConstraints[0].matchLabelKeys[1]",
 		})
 	}
 }

@@ -13,12 +13,16 @@ import (
 
 // fieldVariables are the variables of cluster.Processes, by the field of a pod that they hold.
 var fieldVariables = map[string]string{
-	"metadata.name": "POD_NAME", "metadata.namespace": "POD_NAMESPACE", "status.podIP": "POD_IP", "spec.nodeName": "NODE_NAME",
+	"metadata.name":      "POD_NAME",
+	"metadata.namespace": "POD_NAMESPACE",
+	"status.podIP":       "POD_IP",
+	"spec.nodeName":      "NODE_NAME",
 }
 
 var variableReference = regexp.MustCompile(`\$\$|\$\([^)]*\)`)
 
-// readEnv resolves the references between the container's variables, since they depend on an order that Pod.Env does not have.
+// readEnv resolves the references between the container's variables, since they depend on an order that Pod.Env does
+// not have.
 func (r containerReader) readEnv() {
 	c := r.object
 	if r.whole {
@@ -26,7 +30,8 @@ func (r containerReader) readEnv() {
 	}
 	c.convertsTo("env", r.prefix+"env")
 	env, later, replaced, room := map[string]string{}, map[string]bool{}, map[string]bool{}, maxPodBytes
-	// The node resolves what is left by each name's last definition. Where Kubernetes takes an earlier one, the field is unread.
+	// The node resolves what is left by each name's last definition. Where Kubernetes takes an earlier one, the field
+	// is unread.
 	last, extended, defaults := map[string]int{}, map[string]bool{}, map[string]string{}
 	variables, wholeSources := c.takeObjects("env"), r.into.EnvFrom
 	for i, v := range variables {
@@ -34,7 +39,8 @@ func (r containerReader) readEnv() {
 		later[name], last[name] = true, i
 		replaced[name] = replaced[name] || fieldVariables[fieldPathOf(v.fields["valueFrom"])] != name
 	}
-	substitute := func(text string, at int, own string) string { // at and own are the index and the name of text's variable
+	substitute := func(text string, at int, own string) string {
+		// At and own are the index and the name of text's variable.
 		differsIf := func(differs bool) {
 			if differs && r.whole {
 				variables[at].markUnread("value")
@@ -45,7 +51,8 @@ func (r containerReader) readEnv() {
 			value, defined := env[name]
 			switch {
 			case reference == "$$":
-			case defined && extended[name] && last[name] < at: // its value has its own name, which means another thing elsewhere
+			case defined && extended[name] && last[name] < at:
+				// Its value has its own name, which means another thing elsewhere.
 			case defined:
 				differsIf(extended[name] && name != own)
 				room -= len(value)
@@ -53,7 +60,9 @@ func (r containerReader) readEnv() {
 					return value
 				}
 			case later[name]: // Kubernetes leaves it as it is
-				differsIf(slices.ContainsFunc(wholeSources, func(s EnvSource) bool { return strings.HasPrefix(name, s.Name) }))
+				differsIf(slices.ContainsFunc(wholeSources, func(s EnvSource) bool {
+					return strings.HasPrefix(name, s.Name)
+				}))
 				return "$" + reference
 			case name == own:
 				extended[name] = r.whole
@@ -83,7 +92,8 @@ func (r containerReader) readEnv() {
 				value, ok = r.readValueFrom(name, r.openObject(v.pathOf("valueFrom"), source))
 				if !ok {
 					if _, had := env[name]; had && len(r.into.EnvFrom) > sources && r.into.EnvFrom[sources].Optional {
-						r.unread = append(r.unread, defaults[name]) // Env overrides all sources, so it cannot have one's default
+						// Env overrides all sources, so it cannot have one's default.
+						r.unread = append(r.unread, defaults[name])
 					}
 					delete(env, name)
 					continue
@@ -110,8 +120,8 @@ func fieldPathOf(valueFrom any) string {
 	return field
 }
 
-// resolveFieldRef returns the value of a field that is known here, or to cluster.Processes. replaced has the variables to which
-// the container gives another meaning.
+// resolveFieldRef returns the value of a field that is known here, or to cluster.Processes. replaced has the variables
+// to which the container gives another meaning.
 func (r podReader) resolveFieldRef(field string, replaced map[string]bool) (string, bool) {
 	if variable, ok := fieldVariables[field]; ok {
 		if replaced[variable] {
@@ -120,7 +130,10 @@ func (r podReader) resolveFieldRef(field string, replaced map[string]bool) (stri
 		return "$(" + variable + ")", true
 	}
 	list, key, _ := strings.Cut(strings.TrimSuffix(field, "']"), "['")
-	value, ok := map[string]map[string]string{"metadata.labels": r.pod.Labels, "metadata.annotations": r.pod.Annotations}[list][key]
+	value, ok := map[string]map[string]string{
+		"metadata.labels":      r.pod.Labels,
+		"metadata.annotations": r.pod.Annotations,
+	}[list][key]
 	return strings.ReplaceAll(value, "$", "$$"), ok
 }
 
@@ -150,7 +163,8 @@ func readReference(ref jsonObject, field string, isSecret bool) (configMap, secr
 	return ref.takeString(field), "", ref.takeBool("optional")
 }
 
-// readValueFrom returns the value of a variable if the manifest has it. Otherwise it adds the source that the node reads.
+// readValueFrom returns the value of a variable if the manifest has it. Otherwise it adds the source that the node
+// reads.
 func (r containerReader) readValueFrom(name string, from jsonObject) (value string, known bool) {
 	s := EnvSource{Name: name}
 	kind, ref := from.takeUnion("configMapKeyRef", "secretKeyRef", "fieldRef", "resourceFieldRef")
@@ -166,7 +180,8 @@ func (r containerReader) readValueFrom(name string, from jsonObject) (value stri
 		value, known = r.findResource(container, s.Field, s.Divisor)
 		if known {
 			return value, true
-		} else if container != r.into.Name && r.resources[r.into.Name][s.Field] != nil { // the node would give this one's limit
+		} else if container != r.into.Name && r.resources[r.into.Name][s.Field] != nil {
+			// The node would give this one's limit.
 			r.unread = append(r.unread, ref.path)
 			return "", false
 		}

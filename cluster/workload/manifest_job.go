@@ -7,8 +7,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// readLearntFields reads fields that earlier releases did not check. Stored rows may have any fault in them, so a fault refuses only a
-// write. Then the fields stay unread, and it returns false, as it does if there are none.
+// readLearntFields reads fields that earlier releases did not check. Stored rows may have any fault in them, so a fault
+// refuses only a write. Then the fields stay unread, and it returns false, as it does if there are none.
 func (o jsonObject) readLearntFields(read func(jsonObject), names ...string) bool {
 	o.r.noteNearMisses(o.path, o.fields, names...)
 	picked := pickFields(o.fields, names...)
@@ -52,11 +52,15 @@ func takeJobPolicy(spec jsonObject) *JobPolicy {
 		return new(spec.takeInt(name, 0, 0, math.MaxInt32))
 	}
 	p := &JobPolicy{
-		RetriesPerIndex: takeLimit("backoffLimitPerIndex", "policy.retriesPerIndex"), MaxFailedIndexes: takeLimit("maxFailedIndexes", "policy.maxFailedIndexes"),
+		RetriesPerIndex:  takeLimit("backoffLimitPerIndex", "policy.retriesPerIndex"),
+		MaxFailedIndexes: takeLimit("maxFailedIndexes", "policy.maxFailedIndexes"),
 	}
 	spec.convertsTo("successPolicy", "policy.success")
 	for _, rule := range spec.takeObject("successPolicy").takeObjects("rules") {
-		p.Success = append(p.Success, SuccessRule{rule.takeString("succeededIndexes"), rule.takeInt("succeededCount", 0, 1, maxPods)})
+		p.Success = append(p.Success, SuccessRule{
+			rule.takeString("succeededIndexes"),
+			rule.takeInt("succeededCount", 0, 1, maxPods),
+		})
 	}
 	spec.convertsTo("podFailurePolicy", "policy.onExit")
 	for _, rule := range spec.takeObject("podFailurePolicy").takeObjects("rules") {
@@ -76,7 +80,11 @@ func takeJobPolicy(spec jsonObject) *JobPolicy {
 
 func takeExitRule(on jsonObject, action ExitAction) ExitRule {
 	on.requireFields("operator")
-	rule := ExitRule{Action: action, Container: on.takeString("containerName"), Except: takeOneOf(on, "operator", "In", "NotIn") == "NotIn"}
+	rule := ExitRule{
+		Action:    action,
+		Container: on.takeString("containerName"),
+		Except:    takeOneOf(on, "operator", "In", "NotIn") == "NotIn",
+	}
 	paths, values := on.takeList("values")
 	for i, value := range values {
 		rule.Codes = append(rule.Codes, int(expectJSON[int64](on.r, paths[i], value, "a whole number")))

@@ -10,9 +10,10 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// ChangeByManifest returns a set with the difference between two manifests: the result of [ToManifest], perhaps with defaults, and an
-// edited copy. All else stays, also what a manifest cannot say, so pods are replaced only if the template was edited. unread has the paths
-// of the new fields that the set leaves out. The errors are those of [FromManifest] and [Set.Validate].
+// ChangeByManifest returns a set with the difference between two manifests: the result of [ToManifest], perhaps with
+// defaults, and an edited copy. All else stays, also what a manifest cannot say, so pods are replaced only if the
+// template was edited. unread has the paths of the new fields that the set leaves out. The errors are those of
+// [FromManifest] and [Set.Validate].
 func ChangeByManifest(s Set, before, after json.RawMessage) (changed Set, unread []string, err error) {
 	if err := s.Validate(); err != nil {
 		return Set{}, nil, err
@@ -27,7 +28,9 @@ func ChangeByManifest(s Set, before, after json.RawMessage) (changed Set, unread
 		sides[i].Labels, sides[i].Annotations, sides[i].Unread = r.labels, r.annotations, nil
 	}
 	from, to, v := &sides[0], &sides[1], newValidator(string(s.effectiveKind()), "")
-	v.Faults = slices.DeleteFunc(to.nearMisses(), func(f manifest.Fault) bool { return slices.Contains(from.nearMisses(), f) })
+	v.Faults = slices.DeleteFunc(to.nearMisses(), func(f manifest.Fault) bool {
+		return slices.Contains(from.nearMisses(), f)
+	})
 	if len(v.Faults) > 0 {
 		return Set{}, nil, v.Err()
 	}
@@ -39,14 +42,17 @@ func ChangeByManifest(s Set, before, after json.RawMessage) (changed Set, unread
 	if s.Manifest != nil && !bytes.Equal(from.Manifest, to.Manifest) {
 		changed.Manifest = to.Manifest
 	}
-	unread = slices.DeleteFunc(to.converted.left.always, func(path string) bool { return slices.Contains(from.converted.left.always, path) })
+	unread = slices.DeleteFunc(to.converted.left.always, func(path string) bool {
+		return slices.Contains(from.converted.left.always, path)
+	})
 	if len(to.converted.jobLabels)+len(to.converted.jobAnnotations) > 0 {
 		unread = append(unread, "spec.jobTemplate.metadata")
 	}
 	return changed, unread, changed.Validate()
 }
 
-// withoutSameTemplate replaces a pod's spec that was not edited by the simplest, since Go can describe pods whose manifests are invalid.
+// withoutSameTemplate replaces a pod's spec that was not edited by the simplest, since Go can describe pods whose
+// manifests are invalid.
 func withoutSameTemplate(before, after json.RawMessage) [2]json.RawMessage {
 	trees := [2]any{asTree(before), asTree(after)}
 	var templates [2]map[string]any
@@ -77,8 +83,8 @@ func asTree(value any) (tree any) {
 // coupledMembers can say one thing in several ways, so they change together.
 var coupledMembers = [][]string{{"command", "args"}, {"maxSurge", "maxUnavailable"}}
 
-// mergeChange gives a tree, which it modifies, the difference between two others. A list that has changed is replaced, but those of its
-// elements that have a name are merged.
+// mergeChange gives a tree, which it modifies, the difference between two others. A list that has changed is replaced,
+// but those of its elements that have a name are merged.
 func mergeChange(own, before, after any) any {
 	if reflect.DeepEqual(before, after) {
 		return own
@@ -99,7 +105,9 @@ func mergeChange(own, before, after any) any {
 		for name := range after {
 			merged[name] = mergeChange(merged[name], from[name], after[name])
 		}
-		maps.DeleteFunc(merged, func(name string, value any) bool { return value == nil || from[name] != nil && after[name] == nil })
+		maps.DeleteFunc(merged, func(name string, value any) bool {
+			return value == nil || from[name] != nil && after[name] == nil
+		})
 		return merged
 	case []any:
 		kept, _ := own.([]any)

@@ -12,9 +12,10 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// PodFromManifest converts the JSON manifest of a v1 Pod as [FromManifest] converts a template, and also returns the paths of the
-// fields that the Pod leaves out. From the output of kubectl get it drops what the other cluster has added: the node, the
-// service account's token and the default tolerations. The error joins a *clusterparts.FieldError for each invalid field.
+// PodFromManifest converts the JSON manifest of a v1 Pod as [FromManifest] converts a template, and also returns the
+// paths of the fields that the Pod leaves out. From the output of kubectl get it drops what the other cluster has
+// added: the node, the service account's token and the default tolerations. The error joins a *clusterparts.FieldError
+// for each invalid field.
 func PodFromManifest(data json.RawMessage) (p Pod, unread []string, err error) {
 	return Runtime{}.readPod(data)
 }
@@ -36,7 +37,8 @@ func readPodManifest(data json.RawMessage, whole bool) (p Pod, left leftOut, err
 	if !spec.hasField("hostname") {
 		spec.convertsTo("subdomain", "service")
 		p.Service = spec.takeString("subdomain")
-	} else if subdomain, _ := spec.fields["subdomain"].(string); whole && manifest.DNSLabel(subdomain)+manifest.DNSLabel(r.name) == "" {
+	} else if subdomain, _ := spec.fields["subdomain"].(string); whole &&
+		manifest.DNSLabel(subdomain)+manifest.DNSLabel(r.name) == "" {
 		p.Service, p.HostnameInDNS = spec.takeString("subdomain"), true
 	}
 	p.Namespace, p.Name, p.Labels = r.namespace, r.name, r.labels
@@ -51,7 +53,8 @@ func readPodManifest(data json.RawMessage, whole bool) (p Pod, left leftOut, err
 	return p, leftOut{unread, r.needNamespaces}, nil
 }
 
-// dropAdmittedFields removes what a cluster adds to a pod's spec. Only the ends of lists go, so the other paths stay true.
+// dropAdmittedFields removes what a cluster adds to a pod's spec. Only the ends of lists go, so the other paths stay
+// true.
 func dropAdmittedFields(spec jsonObject) {
 	trimList := func(owner any, name string, isAdded func(map[string]any) bool) {
 		fields, _ := owner.(map[string]any)
@@ -69,7 +72,8 @@ func dropAdmittedFields(spec jsonObject) {
 	spec.dropFields("nodeName")
 	trimList(spec.fields, "volumes", isToken)
 	trimList(spec.fields, "tolerations", func(t map[string]any) bool {
-		return (t["key"] == "node.kubernetes.io/not-ready" || t["key"] == "node.kubernetes.io/unreachable") && t["tolerationSeconds"] == int64(300)
+		return (t["key"] == "node.kubernetes.io/not-ready" || t["key"] == "node.kubernetes.io/unreachable") &&
+			t["tolerationSeconds"] == int64(300)
 	})
 	for _, list := range []string{"initContainers", "containers"} {
 		containers, _ := spec.fields[list].([]any)
@@ -86,7 +90,8 @@ type podReader struct {
 	prefix string // of the pod's fields in the paths of validation
 }
 
-// readPodSpec reads the canonical spec of the pod or template at path. A StatefulSet's claims replace the volumes of their names.
+// readPodSpec reads the canonical spec of the pod or template at path. A StatefulSet's claims replace the volumes of
+// their names.
 func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 	p := r.pod
 	r.pathsOfConvertedField[strings.TrimSuffix(r.prefix, ".")] = path
@@ -117,13 +122,15 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 	}
 }
 
-// readStayOnNode reads an annotation. Kubernetes says it with a toleration, but stored sets have that one and expect to move.
+// readStayOnNode reads an annotation. Kubernetes says it with a toleration, but stored sets have that one and expect to
+// move.
 func (r podReader) readStayOnNode(path string) {
 	value, set := r.pod.Annotations[AnnotationStayOnNode]
 	r.pod.StayOnNode = value == "true"
 	if set && value != "true" && value != "false" {
 		at := joinPath(path, "metadata.annotations["+AnnotationStayOnNode+"]")
-		r.nearMisses = append(r.nearMisses, manifest.Fault{Path: at, Reason: `must be "true" or "false"`}) // a stored row stays valid
+		// A stored row stays valid.
+		r.nearMisses = append(r.nearMisses, manifest.Fault{Path: at, Reason: `must be "true" or "false"`})
 	}
 }
 
@@ -133,7 +140,9 @@ var systemPriorities = map[string]int32{"system-cluster-critical": 2_000_000_000
 // readSharedFields reads what holds for all containers.
 func (r podReader) readSharedFields(spec jsonObject) {
 	p := r.pod
-	p.HostNetwork, p.HostPID, p.SharePID = spec.takeBool("hostNetwork"), spec.takeBool("hostPID"), spec.takeBool("shareProcessNamespace")
+	p.HostNetwork = spec.takeBool("hostNetwork")
+	p.HostPID = spec.takeBool("hostPID")
+	p.SharePID = spec.takeBool("shareProcessNamespace")
 	p.RuntimeClass = spec.takeString("runtimeClassName")
 	p.ServiceAccount = spec.takeString("serviceAccountName")
 	if p.ServiceAccount != "" && spec.fields["automountServiceAccountToken"] != false {
@@ -154,14 +163,18 @@ func (r podReader) readSharedFields(spec jsonObject) {
 	spec.dropIfEqual("os", map[string]any{"name": "linux"})
 	spec.dropIfEqual("setHostnameAsFQDN", false)
 	for _, secret := range spec.takeObjects("imagePullSecrets") {
-		if name := secret.takeString("name"); manifest.DNSSubdomain(name) == "" { // no other can exist, and charts write empty ones
+		if name := secret.takeString("name"); manifest.DNSSubdomain(name) == "" {
+			// No other can exist, and charts write empty ones.
 			p.PullSecrets = append(p.PullSecrets, name)
 		}
 	}
 	for i, alias := range spec.takeObjects("hostAliases") {
 		alias.convertsTo("ip", fmt.Sprintf("%shostAliases[%d].ip", r.prefix, i))
 		alias.convertsTo("hostnames", fmt.Sprintf("%shostAliases[%d].names", r.prefix, i))
-		p.HostAliases = append(p.HostAliases, HostAlias{IP: alias.takeString("ip"), Names: alias.takeStrings("hostnames")})
+		p.HostAliases = append(p.HostAliases, HostAlias{
+			IP:    alias.takeString("ip"),
+			Names: alias.takeStrings("hostnames"),
+		})
 	}
 }
 
@@ -181,13 +194,15 @@ func (r podReader) readResolver(spec jsonObject) {
 	resolver.Servers, resolver.Search = config.takeStrings("nameservers"), config.takeStrings("searches")
 	for _, option := range config.takeObjects("options") {
 		option.requireFields("name")
-		resolver.Options = append(resolver.Options, strings.TrimSuffix(option.takeString("name")+":"+option.takeString("value"), ":"))
+		resolver.Options = append(resolver.Options,
+			strings.TrimSuffix(option.takeString("name")+":"+option.takeString("value"), ":"))
 	}
 }
 
 // placementFields are the fields of a pod's spec that package scheduler decodes, besides those of the containers.
 var placementFields = []string{
-	"nodeSelector", "tolerations", "affinity", "topologySpreadConstraints", "priority", "preemptionPolicy", "schedulerName",
+	"nodeSelector", "tolerations", "affinity", "topologySpreadConstraints", "priority", "preemptionPolicy",
+	"schedulerName",
 	"schedulingGates", "schedulingGroup", "overhead",
 }
 
@@ -221,8 +236,17 @@ func (r podReader) readPlacement(path string, spec jsonObject) {
 	var s scheduler.Pod
 	r.decodeKnownFields(path, map[string]any{"metadata": meta, "spec": placed}, s.UnmarshalJSON)
 	p := r.pod
-	p.Requests, p.Share, p.Priority, p.NoPreemption, p.Profile, p.Gang = s.Requests, s.Share, s.Priority, s.NoPreemption, s.Profile, s.Gang
-	p.Gates, p.NodeSelector, p.Tolerations, p.HostPorts, p.Spread = s.Gates, s.NodeSelector, s.Tolerations, s.HostPorts, s.Spread
+	p.Requests = s.Requests
+	p.Share = s.Share
+	p.Priority = s.Priority
+	p.NoPreemption = s.NoPreemption
+	p.Profile = s.Profile
+	p.Gang = s.Gang
+	p.Gates = s.Gates
+	p.NodeSelector = s.NodeSelector
+	p.Tolerations = s.Tolerations
+	p.HostPorts = s.HostPorts
+	p.Spread = s.Spread
 	p.NodeAffinity, p.PodAffinity, p.PodAntiAffinity = s.NodeAffinity, s.PodAffinity, s.PodAntiAffinity
 	p.PreferNodes, p.PreferPods = s.PreferNodes, s.PreferPods
 
@@ -238,8 +262,8 @@ func (r podReader) readPlacement(path string, spec jsonObject) {
 	}
 }
 
-// markMissingLabelKeys finds the keys of matchLabelKeys and mismatchLabelKeys that narrow no selector, since the template has no such
-// label. In Kubernetes its controller may add one, such as pod-template-hash.
+// markMissingLabelKeys finds the keys of matchLabelKeys and mismatchLabelKeys that narrow no selector, since the
+// template has no such label. In Kubernetes its controller may add one, such as pod-template-hash.
 func (r podReader) markMissingLabelKeys(path string, value any) {
 	switch value := value.(type) {
 	case map[string]any:

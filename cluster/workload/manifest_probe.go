@@ -20,7 +20,9 @@ func (r containerReader) readProbe(purpose string) *Probe {
 		Timeout: o.takeSeconds("timeoutSeconds", 0), Failures: o.takeInt("failureThreshold", 0, 0, math.MaxInt32),
 		Successes: o.takeInt("successThreshold", 0, 0, math.MaxInt32),
 	}
-	checks := slices.DeleteFunc([]string{"exec", "httpGet", "tcpSocket", "grpc"}, func(name string) bool { return !o.hasField(name) })
+	checks := slices.DeleteFunc([]string{"exec", "httpGet", "tcpSocket", "grpc"}, func(name string) bool {
+		return !o.hasField(name)
+	})
 	if len(checks) != 1 {
 		r.Add(o.path, "must have exactly one of exec, httpGet, tcpSocket and grpc")
 		return nil
@@ -32,8 +34,8 @@ func (r containerReader) readProbe(purpose string) *Probe {
 	return p
 }
 
-// loopbackHosts are the hosts that a check may name. With any other, a manifest could make the node call what its pod may not. That
-// includes the rest of 127.0.0.0/8, where other pods and services may have their addresses.
+// loopbackHosts are the hosts that a check may name. With any other, a manifest could make the node call what its pod
+// may not. That includes the rest of 127.0.0.0/8, where other pods and services may have their addresses.
 var loopbackHosts = map[string]string{"127.0.0.1": "127.0.0.1", "localhost": "127.0.0.1", "::1": "::1"}
 
 // readCheck reads what a probe or a hook does. converted is the path of the result.
@@ -65,7 +67,8 @@ func (r containerReader) readCheck(kind string, check jsonObject, p *Probe, conv
 	default:
 		p.TCP = true
 	}
-	if host, _ := check.fields["host"].(string); r.whole && r.pod.HostNetwork && kind != "grpc" && loopbackHosts[host] != "" {
+	host, _ := check.fields["host"].(string)
+	if r.whole && r.pod.HostNetwork && kind != "grpc" && loopbackHosts[host] != "" {
 		p.Host = loopbackHosts[host]
 		check.dropFields("host")
 	}

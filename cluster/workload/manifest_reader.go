@@ -16,8 +16,8 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// manifestReader takes a manifest apart. Reading a field removes it, so whatever is left at the end is unread: no field can
-// be dropped in silence, not even one of a later Kubernetes.
+// manifestReader takes a manifest apart. Reading a field removes it, so whatever is left at the end is unread: no field
+// can be dropped in silence, not even one of a later Kubernetes.
 type manifestReader struct {
 	*validator
 	root                  jsonObject
@@ -73,7 +73,8 @@ func openManifest(data []byte, versions map[string][]string) (*manifestReader, e
 	if r.exported {
 		meta.dropFields("finalizers")
 	}
-	meta.dropFields("generateName", "selfLink", "resourceVersion", "generation", "creationTimestamp", "deletionTimestamp",
+	meta.dropFields("generateName", "selfLink", "resourceVersion", "generation", "creationTimestamp",
+		"deletionTimestamp",
 		"deletionGracePeriodSeconds", "managedFields")
 	r.root.dropFields("status")
 	r.pathsOfConvertedField["name"] = "metadata.name"
@@ -88,8 +89,8 @@ func (r *manifestReader) openObject(path string, value any) jsonObject {
 	return o
 }
 
-// finishReading returns the paths of the unread fields, sorted. If reading found no fault, it validates the result and reports
-// its faults under the manifest's paths.
+// finishReading returns the paths of the unread fields, sorted. If reading found no fault, it validates the result and
+// reports its faults under the manifest's paths.
 func (r *manifestReader) finishReading(validate func() error) ([]string, error) {
 	for _, o := range r.opened {
 		o.refuseMisspellings()
@@ -102,7 +103,8 @@ func (r *manifestReader) finishReading(validate func() error) ([]string, error) 
 		}
 	}
 	sorting.Stable(r.Faults, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
-	r.Faults = slices.CompactFunc(r.Faults, func(a, b manifest.Fault) bool { return a.Path == b.Path }) // the first is the cause
+	// The first is the cause.
+	r.Faults = slices.CompactFunc(r.Faults, func(a, b manifest.Fault) bool { return a.Path == b.Path })
 	for _, o := range r.opened {
 		for name, value := range o.fields {
 			if !isNullOrEmptyList(value) {
@@ -114,23 +116,28 @@ func (r *manifestReader) finishReading(validate func() error) ([]string, error) 
 	return slices.Compact(r.unread), r.Err()
 }
 
-// refuseMisspellings reports the unread fields that are one slip away from a missing one. To take "replica: 3" as an unknown
-// field would scale the set down to the default.
+// refuseMisspellings reports the unread fields that are one slip away from a missing one. To take "replica: 3" as an
+// unknown field would scale the set down to the default.
 func (o jsonObject) refuseMisspellings() {
 	for name := range o.fields {
-		if i := slices.IndexFunc(*o.missed, func(wanted string) bool { return manifest.IsNearMiss(name, wanted) }); i >= 0 {
+		i := slices.IndexFunc(*o.missed, func(wanted string) bool { return manifest.IsNearMiss(name, wanted) })
+		if i >= 0 {
 			o.r.Add(o.pathOf(name), describeNearMiss((*o.missed)[i]))
 		}
 	}
 }
 
-// noteNearMisses records the fields that are one slip away from a wanted one that is missing. Unlike those of refuseMisspellings,
-// these leave a set valid and are refused only when it is written, since stored rows may have them. That is the way to treat
-// each field that the reader learns.
+// noteNearMisses records the fields that are one slip away from a wanted one that is missing. Unlike those of
+// refuseMisspellings, these leave a set valid and are refused only when it is written, since stored rows may have them.
+// That is the way to treat each field that the reader learns.
 func (r *manifestReader) noteNearMisses(path string, fields map[string]any, wanted ...string) {
 	for name := range fields {
-		if i := slices.IndexFunc(wanted, func(w string) bool { return fields[w] == nil && manifest.IsNearMiss(name, w) }); i >= 0 {
-			r.nearMisses = append(r.nearMisses, manifest.Fault{Path: joinPath(path, name), Reason: describeNearMiss(wanted[i])})
+		i := slices.IndexFunc(wanted, func(w string) bool { return fields[w] == nil && manifest.IsNearMiss(name, w) })
+		if i >= 0 {
+			r.nearMisses = append(r.nearMisses, manifest.Fault{
+				Path:   joinPath(path, name),
+				Reason: describeNearMiss(wanted[i]),
+			})
 		}
 	}
 }
@@ -307,7 +314,8 @@ func (o jsonObject) takeSeconds(name string, byDefault int) time.Duration {
 	return time.Duration(o.takeInt(name, byDefault, 0, math.MaxInt32)) * time.Second
 }
 
-// takeTimeLimit is for a duration in which 0 stands for an absent field. A limit of no time becomes the shortest there is.
+// takeTimeLimit is for a duration in which 0 stands for an absent field. A limit of no time becomes the shortest there
+// is.
 func (o jsonObject) takeTimeLimit(name string) time.Duration {
 	if !o.hasField(name) {
 		return 0

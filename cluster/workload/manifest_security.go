@@ -9,14 +9,18 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// A field of a securityContext is read, known to be harmless, or a guard of Security.Other. Rows were stored while nothing looked
-// inside one, so what is wrong there leaves a row valid: it is refused when it is written, and keeps a stored row's pods from starting.
+// A field of a securityContext is read, known to be harmless, or a guard of Security.Other. Rows were stored while
+// nothing looked inside one, so what is wrong there leaves a row valid: it is refused when it is written, and keeps a
+// stored row's pods from starting.
 //
-// Nothing here removes a field, so in the first reading all are listed as unread: they have no effect under a Run that does not look at them.
+// Nothing here removes a field, so in the first reading all are listed as unread: they have no effect under a Run that
+// does not look at them.
 
 var securityFields = []string{
-	"allowPrivilegeEscalation", "appArmorProfile", "capabilities", "fsGroup", "fsGroupChangePolicy", "privileged", "procMount",
-	"readOnlyRootFilesystem", "runAsGroup", "runAsNonRoot", "runAsUser", "seLinuxChangePolicy", "seLinuxOptions", "seccompProfile",
+	"allowPrivilegeEscalation", "appArmorProfile", "capabilities", "fsGroup", "fsGroupChangePolicy", "privileged",
+	"procMount",
+	"readOnlyRootFilesystem", "runAsGroup", "runAsNonRoot", "runAsUser", "seLinuxChangePolicy", "seLinuxOptions",
+	"seccompProfile",
 	"supplementalGroups", "supplementalGroupsPolicy", "sysctls", "windowsOptions",
 }
 
@@ -26,16 +30,19 @@ type securityField struct {
 	value any
 }
 
-// readSecurity reads the guards of the pod and of the container. It precedes the reading of volumes and of the container.
+// readSecurity reads the guards of the pod and of the container. It precedes the reading of volumes and of the
+// container.
 func (r containerReader) readSecurity(spec jsonObject, templates []Claim) {
 	s, container := &r.into.Security, r.object
 	fields := map[string]securityField{}
 	r.collectSecurityContext(spec, fields)
-	if f := fields["privileged"]; r.whole && f.value == true { // a pod has no such field, so in Kubernetes it grants nothing
+	if f := fields["privileged"]; r.whole && f.value == true {
+		// A pod has no such field, so in Kubernetes it grants nothing.
 		r.unread = append(r.unread, f.path)
 		delete(fields, "privileged")
 	}
-	if asked, _ := fields["capabilities"].value.(map[string]any); asked["add"] != nil { // nor does this; what it drops stays a guard
+	if asked, _ := fields["capabilities"].value.(map[string]any); asked["add"] != nil {
+		// Nor does this; what it drops stays a guard.
 		path, rest := fields["capabilities"].path, maps.Clone(asked)
 		delete(rest, "add")
 		fields["capabilities"] = (securityField{path, rest})
@@ -44,7 +51,8 @@ func (r containerReader) readSecurity(spec jsonObject, templates []Claim) {
 		}
 	}
 	r.collectSecurityContext(container, fields) // it overrides the pod's
-	if r.whole && fields["privileged"].value == true && !strings.HasPrefix(fields["seccompProfile"].path, container.path) {
+	if r.whole && fields["privileged"].value == true &&
+		!strings.HasPrefix(fields["seccompProfile"].path, container.path) {
 		delete(fields, "seccompProfile") // as in Kubernetes, the pod's profile is for its other containers
 	}
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
@@ -53,11 +61,13 @@ func (r containerReader) readSecurity(spec jsonObject, templates []Claim) {
 	if spec.fields["hostUsers"] != nil && spec.fields["hostUsers"] != true {
 		s.Other = append(s.Other, "hostUsers")
 	}
-	if class := spec.fields["runtimeClassName"]; class != nil && class != "" || r.pod.RuntimeClass != "" { // such as a sandbox
+	if class := spec.fields["runtimeClassName"]; class != nil && class != "" || r.pod.RuntimeClass != "" {
+		// Such as a sandbox.
 		s.Other = append(s.Other, "runtimeClassName")
 	}
 	name, _ := container.fields["name"].(string)
-	if profile := r.pod.Annotations["container.apparmor.security.beta.kubernetes.io/"+name]; profile != "" && profile != "unconfined" {
+	profile := r.pod.Annotations["container.apparmor.security.beta.kubernetes.io/"+name]
+	if profile != "" && profile != "unconfined" {
 		s.Other = append(s.Other, "appArmorProfile")
 	}
 	slices.Sort(s.Other)
@@ -111,7 +121,8 @@ func (r containerReader) readSecurityField(name string, f securityField) {
 		s.FSGroupAtRoot = r.whole && f.value == "OnRootMismatch"
 	case "privileged":
 		s.Privileged = r.whole && f.value == true
-	case "seLinuxChangePolicy", "supplementalGroupsPolicy", "procMount", "windowsOptions": // they grant, say how to do what others ask for, or are for another system
+	case "seLinuxChangePolicy", "supplementalGroupsPolicy", "procMount", "windowsOptions":
+		// They grant, say how to do what others ask for, or are for another system.
 		if r.whole && f.value != "Default" && f.value != "Merge" && string(encodeTree(f.value)) != "{}" {
 			r.unread = append(r.unread, f.path)
 			if name == "supplementalGroupsPolicy" { // Strict takes the image's groups away
@@ -211,7 +222,8 @@ func (r containerReader) readReadOnlyClaims(spec, container jsonObject, template
 		volume, _ := element.(map[string]any)
 		source, _ := volume["persistentVolumeClaim"].(map[string]any)
 		name, _ := volume["name"].(string)
-		if claim, _ := source["claimName"].(string); claim != "" && !slices.ContainsFunc(templates, func(c Claim) bool { return c.Name == name }) {
+		claim, _ := source["claimName"].(string)
+		if claim != "" && !slices.ContainsFunc(templates, func(c Claim) bool { return c.Name == name }) {
 			claimOf[name], onlyRead[name] = claim, source["readOnly"] != nil
 			reads[claim] = reads[claim] || onlyRead[name]
 		}
@@ -222,7 +234,8 @@ func (r containerReader) readReadOnlyClaims(spec, container jsonObject, template
 	mounts, _ := container.fields["volumeMounts"].([]any)
 	for _, element := range mounts {
 		mount, _ := element.(map[string]any)
-		if name, _ := mount["name"].(string); onlyRead[name] || mount["readOnly"] != nil { // the canonical form has no false
+		if name, _ := mount["name"].(string); onlyRead[name] || mount["readOnly"] != nil {
+			// The canonical form has no false.
 			reads[claimOf[name]] = true
 		} else {
 			writes[claimOf[name]] = true
@@ -242,14 +255,18 @@ func (r podReader) readHostname(spec jsonObject) {
 	}
 }
 
-// Guards returns the names of the guards that the revision's Manifest asks for, as [Security.Guards] does. A pod lacks them if a
-// version of the program that did not read them has made it.
+// Guards returns the names of the guards that the revision's Manifest asks for, as [Security.Guards] does. A pod lacks
+// them if a version of the program that did not read them has made it.
 func (r Revision) Guards() []string {
 	var template map[string]any
 	if r.Manifest == nil || len(manifest.Decode(r.Manifest, &template)) > 0 {
 		return nil
 	}
-	reader := podReader{&manifestReader{validator: newValidator("Manifest", "")}, &Pod{Annotations: r.Pod.Annotations}, ""}
+	reader := podReader{
+		&manifestReader{validator: newValidator("Manifest", "")},
+		&Pod{Annotations: r.Pod.Annotations},
+		"",
+	}
 	spec, first := reader.openObject("spec", template["spec"]), containerReader{podReader: reader, into: new(Container)}
 	if containers, _ := spec.fields["containers"].([]any); len(containers) > 0 {
 		first.object.fields, _ = containers[0].(map[string]any)

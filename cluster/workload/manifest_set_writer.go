@@ -13,9 +13,9 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// ToManifest returns the JSON manifest that comes closest to a set, whose key is namespace/name. It selects its pods by [LabelSet].
-// Durations are rounded up to seconds, and what Kubernetes has no field for is left out, such as Autoscale and Pod.Data: use
-// [ChangeByManifest] for the way back. The error is that of [Set.Validate].
+// ToManifest returns the JSON manifest that comes closest to a set, whose key is namespace/name. It selects its pods by
+// [LabelSet]. Durations are rounded up to seconds, and what Kubernetes has no field for is left out, such as Autoscale
+// and Pod.Data: use [ChangeByManifest] for the way back. The error is that of [Set.Validate].
 func ToManifest(key string, s Set) (json.RawMessage, error) {
 	if err := s.Validate(); err != nil {
 		return nil, err
@@ -23,7 +23,8 @@ func ToManifest(key string, s Set) (json.RawMessage, error) {
 	ref := scheduler.ParseRef(splitSetKey(key))
 	if s.Manifest != nil { // it says more, unless Pod has been changed since
 		written := s.encodeManifest(ref, s.Manifest)
-		if read, err := FromManifest(written); err == nil && bytes.Equal(read.encodeTemplate(nil), s.encodeTemplate(nil)) {
+		read, err := FromManifest(written)
+		if err == nil && bytes.Equal(read.encodeTemplate(nil), s.encodeTemplate(nil)) {
 			return written, nil
 		}
 	}
@@ -50,9 +51,14 @@ func (s *Set) encodeManifest(ref scheduler.PodRef, pod json.RawMessage) json.Raw
 		spec["suspend"] = s.Paused
 	case CronJob:
 		spec = map[string]any{
-			"schedule": s.Schedule, "timeZone": nullIfZero(s.TimeZone), "suspend": s.Paused, "concurrencyPolicy": cmp.Or(s.Concurrency, Allow),
-			"successfulJobsHistoryLimit": countOrDefault(s.KeepSucceeded, 3), "failedJobsHistoryLimit": countOrDefault(s.KeepFailed, 1),
-			"startingDeadlineSeconds": writeTimeLimit(s.StartingDeadline), "jobTemplate": map[string]any{"spec": s.writeJobSpec(template)},
+			"schedule":                   s.Schedule,
+			"timeZone":                   nullIfZero(s.TimeZone),
+			"suspend":                    s.Paused,
+			"concurrencyPolicy":          cmp.Or(s.Concurrency, Allow),
+			"successfulJobsHistoryLimit": countOrDefault(s.KeepSucceeded, 3),
+			"failedJobsHistoryLimit":     countOrDefault(s.KeepFailed, 1),
+			"startingDeadlineSeconds":    writeTimeLimit(s.StartingDeadline),
+			"jobTemplate":                map[string]any{"spec": s.writeJobSpec(template)},
 		}
 	default:
 		spec, meta["labels"] = s.writeRolloutSpec(), withEntry(s.Pod.Labels, LabelSet, ref.Name)
@@ -104,7 +110,10 @@ func writeTimeLimit(d time.Duration) any {
 
 func (s *Set) writeRolloutSpec() map[string]any {
 	minReady, strategy := roundUpToSeconds(s.MinReady), s.writeStrategy()
-	spec := map[string]any{"minReadySeconds": nullIfZero(minReady), "revisionHistoryLimit": countOrDefault(s.History, 10)}
+	spec := map[string]any{
+		"minReadySeconds":      nullIfZero(minReady),
+		"revisionHistoryLimit": countOrDefault(s.History, 10),
+	}
 	switch s.Kind {
 	case DaemonSet:
 		spec["updateStrategy"] = strategy
@@ -114,18 +123,29 @@ func (s *Set) writeRolloutSpec() map[string]any {
 			claims = append(claims, writeClaimTemplate(c))
 		}
 		maps.Copy(spec, map[string]any{
-			"replicas": s.Replicas, "updateStrategy": strategy, "serviceName": s.Pod.Service, "volumeClaimTemplates": claims,
-			"podManagementPolicy": chooseWord(s.Unordered, "Parallel", "OrderedReady"), "ordinals": map[string]any{"start": s.FirstOrdinal},
+			"replicas":             s.Replicas,
+			"updateStrategy":       strategy,
+			"serviceName":          s.Pod.Service,
+			"volumeClaimTemplates": claims,
+			"podManagementPolicy":  chooseWord(s.Unordered, "Parallel", "OrderedReady"),
+			"ordinals":             map[string]any{"start": s.FirstOrdinal},
 			"persistentVolumeClaimRetentionPolicy": map[string]any{
-				"whenDeleted": chooseWord(s.DeleteClaimsWithSet, "Delete", "Retain"), "whenScaled": chooseWord(s.DeleteClaimsOnScaleDown, "Delete", "Retain"),
+				"whenDeleted": chooseWord(s.DeleteClaimsWithSet, "Delete", "Retain"),
+				"whenScaled":  chooseWord(s.DeleteClaimsOnScaleDown, "Delete", "Retain"),
 			},
 		})
 	default:
 		deadline := int64(math.MaxInt32)
 		if s.ProgressDeadline >= 0 {
-			deadline = min(deadline, max(cmp.Or(roundUpToSeconds(s.ProgressDeadline), max(600, 2*minReady)), minReady+1))
+			deadline = min(deadline,
+				max(cmp.Or(roundUpToSeconds(s.ProgressDeadline), max(600, 2*minReady)), minReady+1))
 		}
-		maps.Copy(spec, map[string]any{"replicas": s.Replicas, "strategy": strategy, "paused": nullIfZero(s.Paused), "progressDeadlineSeconds": deadline})
+		maps.Copy(spec, map[string]any{
+			"replicas":                s.Replicas,
+			"strategy":                strategy,
+			"paused":                  nullIfZero(s.Paused),
+			"progressDeadlineSeconds": deadline,
+		})
 	}
 	return spec
 }
@@ -173,20 +193,35 @@ func writeClaimTemplate(c Claim) map[string]any {
 func (s *Set) writeJobSpec(template map[string]any) map[string]any {
 	p := cmp.Or(s.Policy, &JobPolicy{})
 	spec := map[string]any{
-		"template": template, "parallelism": countOrDefault(s.Parallelism, 1), "completionMode": chooseWord(s.Indexed, "Indexed", "NonIndexed"),
-		"activeDeadlineSeconds": writeTimeLimit(s.Deadline), "ttlSecondsAfterFinished": writeTimeLimit(s.TTL),
-		"backoffLimit": s.Retries, "backoffLimitPerIndex": p.RetriesPerIndex, "maxFailedIndexes": p.MaxFailedIndexes,
+		"template":                template,
+		"parallelism":             countOrDefault(s.Parallelism, 1),
+		"completionMode":          chooseWord(s.Indexed, "Indexed", "NonIndexed"),
+		"activeDeadlineSeconds":   writeTimeLimit(s.Deadline),
+		"ttlSecondsAfterFinished": writeTimeLimit(s.TTL),
+		"backoffLimit":            s.Retries,
+		"backoffLimitPerIndex":    p.RetriesPerIndex,
+		"maxFailedIndexes":        p.MaxFailedIndexes,
 	}
 	if s.Completions != 0 {
 		spec["completions"] = max(s.Completions, 0)
 	}
 	rules := map[string][]any{}
 	for _, rule := range p.OnExit {
-		codes := map[string]any{"containerName": nullIfZero(rule.Container), "operator": chooseWord(rule.Except, "NotIn", "In"), "values": rule.Codes}
-		rules["podFailurePolicy"] = append(rules["podFailurePolicy"], map[string]any{"action": rule.Action, "onExitCodes": codes})
+		codes := map[string]any{
+			"containerName": nullIfZero(rule.Container),
+			"operator":      chooseWord(rule.Except, "NotIn", "In"),
+			"values":        rule.Codes,
+		}
+		rules["podFailurePolicy"] = append(rules["podFailurePolicy"], map[string]any{
+			"action":      rule.Action,
+			"onExitCodes": codes,
+		})
 	}
 	for _, rule := range p.Success {
-		rules["successPolicy"] = append(rules["successPolicy"], map[string]any{"succeededIndexes": nullIfZero(rule.Indexes), "succeededCount": nullIfZero(rule.Count)})
+		rules["successPolicy"] = append(rules["successPolicy"], map[string]any{
+			"succeededIndexes": nullIfZero(rule.Indexes),
+			"succeededCount":   nullIfZero(rule.Count),
+		})
 	}
 	for policy, list := range rules {
 		spec[policy] = map[string]any{"rules": list}

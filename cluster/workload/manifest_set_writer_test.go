@@ -35,8 +35,13 @@ func TestToManifestIsReadBack(t *testing.T) {
 func TestChangeByManifestChangesOnlyWhatWasEdited(t *testing.T) {
 	build := func(word string) Set {
 		return Set{MinReady: 1e6, Pod: Pod{
-			Command: []string{"web"}, Args: []string{"-v"}, Env: map[string]string{"A": "$(POD_IP)", word: "1"}, Data: []byte(`{"z":1,"a":2}`),
-			Containers: []Container{{Name: "side", Image: word, Readiness: &Probe{Period: 1e6, Command: []string{"check"}}}},
+			Command: []string{"web"},
+			Args:    []string{"-v"},
+			Env:     map[string]string{"A": "$(POD_IP)", word: "1"},
+			Data:    []byte(`{"z":1,"a":2}`),
+			Containers: []Container{
+				{Name: "side", Image: word, Readiness: &Probe{Period: 1e6, Command: []string{"check"}}},
+			},
 		}}
 	}
 	before, err := ToManifest("web", build("first"))

@@ -23,8 +23,12 @@ func StorageClassFromManifest(data json.RawMessage) (c StorageClass, unread []st
 	o.convertsTo("provisioner", "provisioner")
 	o.convertsTo("allowedTopologies", "nodes")
 	c = StorageClass{
-		Name: r.name, Provisioner: o.takeString("provisioner"), Parameters: o.takeStringMap("parameters"), Expandable: o.takeBool("allowVolumeExpansion"),
-		Default:   r.annotations["storageclass.kubernetes.io/is-default-class"] == "true" || r.annotations["storageclass.beta.kubernetes.io/is-default-class"] == "true",
+		Name:        r.name,
+		Provisioner: o.takeString("provisioner"),
+		Parameters:  o.takeStringMap("parameters"),
+		Expandable:  o.takeBool("allowVolumeExpansion"),
+		Default: r.annotations["storageclass.kubernetes.io/is-default-class"] == "true" ||
+			r.annotations["storageclass.beta.kubernetes.io/is-default-class"] == "true",
 		Immediate: takeOneOf(o, "volumeBindingMode", "Immediate", "WaitForFirstConsumer") == "Immediate",
 		Retain:    takeOneOf(o, "reclaimPolicy", "Delete", "Retain") == "Retain",
 	}
@@ -34,7 +38,11 @@ func StorageClassFromManifest(data json.RawMessage) (c StorageClass, unread []st
 	for _, topology := range o.takeObjects("allowedTopologies") {
 		var term scheduler.NodeTerm
 		for _, e := range topology.takeObjects("matchLabelExpressions") {
-			term.Labels = append(term.Labels, clusterparts.Requirement{Key: e.takeString("key"), Operator: clusterparts.OpIn, Values: e.takeStrings("values")})
+			term.Labels = append(term.Labels, clusterparts.Requirement{
+				Key:      e.takeString("key"),
+				Operator: clusterparts.OpIn,
+				Values:   e.takeStrings("values"),
+			})
 		}
 		c.Nodes = append(c.Nodes, term)
 	}
@@ -45,9 +53,9 @@ func StorageClassFromManifest(data json.RawMessage) (c StorageClass, unread []st
 	return c, unread, nil
 }
 
-// PersistentVolumeFromManifest converts the JSON manifest of a v1 PersistentVolume. Its results are as those of [ClaimFromManifest].
-// A source other than hostPath, local and csi becomes Other, as does the volumeMode Block. With one of the built-in drivers as its csi
-// driver, its nodeAffinity must name one host.
+// PersistentVolumeFromManifest converts the JSON manifest of a v1 PersistentVolume. Its results are as those of
+// [ClaimFromManifest]. A source other than hostPath, local and csi becomes Other, as does the volumeMode Block. With
+// one of the built-in drivers as its csi driver, its nodeAffinity must name one host.
 func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unread []string, err error) {
 	r, err := openManifest(data, map[string][]string{"PersistentVolume": {"v1"}})
 	if err != nil {
@@ -58,10 +66,20 @@ func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unr
 	capacity := spec.takeObject("capacity")
 	capacity.requireFields("storage")
 	capacity.convertsTo("storage", "size")
-	for converted, name := range map[string]string{"modes": "accessModes", "class": "storageClassName", "claim": "claimRef", "nodes": "nodeAffinity"} {
+	for converted, name := range map[string]string{
+		"modes": "accessModes",
+		"class": "storageClassName",
+		"claim": "claimRef",
+		"nodes": "nodeAffinity",
+	} {
 		spec.convertsTo(name, converted)
 	}
-	v = PersistentVolume{Name: r.name, Labels: r.labels, Size: capacity.takeQuantity("storage", "storage"), Modes: takeAccessModes(spec)}
+	v = PersistentVolume{
+		Name:   r.name,
+		Labels: r.labels,
+		Size:   capacity.takeQuantity("storage", "storage"),
+		Modes:  takeAccessModes(spec),
+	}
 	v.Class = classOf(r.annotations, spec.takeString("storageClassName"))
 	if v.Class == NoClass {
 		v.Class = ""
@@ -71,7 +89,10 @@ func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unr
 		v.Claim = cmp.Or(ref.takeString("namespace"), "default") + "/" + ref.takeString("name")
 	}
 	for _, term := range spec.takeObject("nodeAffinity").takeObject("required").takeObjects("nodeSelectorTerms") {
-		v.Nodes = append(v.Nodes, scheduler.NodeTerm{Labels: takeRequirements(term, "matchExpressions"), Names: takeRequirements(term, "matchFields")})
+		v.Nodes = append(v.Nodes, scheduler.NodeTerm{
+			Labels: takeRequirements(term, "matchExpressions"),
+			Names:  takeRequirements(term, "matchFields"),
+		})
 	}
 	policy := takeOneOf(spec, "persistentVolumeReclaimPolicy", "Retain", "Delete", "Recycle")
 	readPersistentSource(spec, &v)
@@ -94,7 +115,8 @@ func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unr
 func findOnlyNode(terms []scheduler.NodeTerm) (node string) {
 	for _, t := range terms {
 		i := slices.IndexFunc(t.Labels, func(r clusterparts.Requirement) bool {
-			return r.Key == clusterparts.LabelHostname && r.Operator == clusterparts.OpIn && len(r.Values) == 1 && (node == "" || node == r.Values[0])
+			return r.Key == clusterparts.LabelHostname && r.Operator == clusterparts.OpIn && len(r.Values) == 1 &&
+				(node == "" || node == r.Values[0])
 		})
 		if i < 0 {
 			return ""
@@ -106,7 +128,11 @@ func findOnlyNode(terms []scheduler.NodeTerm) (node string) {
 
 func takeRequirements(term jsonObject, name string) (all []clusterparts.Requirement) {
 	for _, e := range term.takeObjects(name) {
-		all = append(all, clusterparts.Requirement{Key: e.takeString("key"), Operator: clusterparts.Operator(e.takeString("operator")), Values: e.takeStrings("values")})
+		all = append(all, clusterparts.Requirement{
+			Key:      e.takeString("key"),
+			Operator: clusterparts.Operator(e.takeString("operator")),
+			Values:   e.takeStrings("values"),
+		})
 	}
 	return all
 }
@@ -119,7 +145,9 @@ func readPersistentSource(spec jsonObject, v *PersistentVolume) {
 			sources = append(sources, name)
 		}
 	}
-	known := slices.DeleteFunc([]string{"hostPath", "local", "csi"}, func(name string) bool { return !spec.hasField(name) })
+	known := slices.DeleteFunc([]string{"hostPath", "local", "csi"}, func(name string) bool {
+		return !spec.hasField(name)
+	})
 	spec.dropIfEqual("volumeMode", "Filesystem")
 	switch {
 	case len(known) > 1 || len(known)+len(sources) == 0:
@@ -153,8 +181,11 @@ func readCSISource(csi jsonObject, v *PersistentVolume) {
 	v.Driver, v.Handle, v.FSType = csi.takeString("driver"), csi.takeString("volumeHandle"), csi.takeString("fsType")
 	v.ReadOnly, v.Attributes = csi.takeBool("readOnly"), csi.takeStringMap("volumeAttributes")
 	for use, name := range map[string]string{
-		"controller-publish": "controllerPublishSecretRef", "controller-expand": "controllerExpandSecretRef",
-		"node-stage": "nodeStageSecretRef", "node-publish": "nodePublishSecretRef", "node-expand": "nodeExpandSecretRef",
+		"controller-publish": "controllerPublishSecretRef",
+		"controller-expand":  "controllerExpandSecretRef",
+		"node-stage":         "nodeStageSecretRef",
+		"node-publish":       "nodePublishSecretRef",
+		"node-expand":        "nodeExpandSecretRef",
 	} {
 		if ref := csi.takeObject(name); ref.isPresent() {
 			csi.convertsTo(name, "secrets."+use)

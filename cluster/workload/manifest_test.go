@@ -35,11 +35,13 @@ func manifestText(kind, spec, pod, container string) string {
 	if strings.HasSuffix(kind, "Job") {
 		version, selector, restart = "batch/v1", "", "restartPolicy: Never"
 	}
-	template := "template: {metadata: {labels: {app: web}}, spec: " + join(restart, pod, "containers: ["+join("name: web", container)+"]") + "}"
+	template := "template: {metadata: {labels: {app: web}}, spec: " +
+		join(restart, pod, "containers: ["+join("name: web", container)+"]") + "}"
 	if kind == "CronJob" {
 		template = "schedule: '@daily', jobTemplate: {spec: {" + template + "}}"
 	}
-	return fmt.Sprintf("{apiVersion: %s, kind: %s, metadata: {name: web}, spec: %s}", version, kind, join(selector, template, spec))
+	return fmt.Sprintf("{apiVersion: %s, kind: %s, metadata: {name: web}, spec: %s}",
+		version, kind, join(selector, template, spec))
 }
 
 func convertText(t *testing.T, text string) Set {
@@ -68,7 +70,8 @@ func TestManifestDefaultsAndZeros(t *testing.T) {
 	}{
 		{"Deployment", "", Set{Replicas: 1, Strategy: RollingUpdate, MaxSurge: quarter, MaxUnavailable: quarter, History: 10, ProgressDeadline: minutes}},
 		{
-			"Deployment", "replicas: 0, revisionHistoryLimit: 0, progressDeadlineSeconds: 2147483647, paused: true, strategy: {rollingUpdate: {maxSurge: 0}}",
+			"Deployment",
+			"replicas: 0, revisionHistoryLimit: 0, progressDeadlineSeconds: 2147483647, paused: true, strategy: {rollingUpdate: {maxSurge: 0}}",
 			Set{Paused: true, Strategy: RollingUpdate, MaxUnavailable: quarter, History: -1, ProgressDeadline: -1},
 		},
 		{
@@ -78,11 +81,19 @@ func TestManifestDefaultsAndZeros(t *testing.T) {
 		{"ReplicaSet", "replicas: 4", Set{Kind: Deployment, Replicas: 4, ProgressDeadline: -1}},
 		{"StatefulSet", "", Set{Replicas: 1, Strategy: RollingUpdate, MaxUnavailable: 1, History: 10}},
 		{
-			"StatefulSet", "podManagementPolicy: Parallel, ordinals: {start: 3}, updateStrategy: {rollingUpdate: {partition: 2, maxUnavailable: 50%}}, " +
+			"StatefulSet",
+			"podManagementPolicy: Parallel, ordinals: {start: 3}, updateStrategy: {rollingUpdate: {partition: 2, maxUnavailable: 50%}}, " +
 				"persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}, " + claimTemplateText,
 			Set{
-				Replicas: 1, Strategy: RollingUpdate, MaxUnavailable: Percent(50), History: 10, Unordered: true, FirstOrdinal: 3, Partition: 2,
-				DeleteClaimsOnScaleDown: true, Claims: []Claim{{Name: "data", Size: 1024}},
+				Replicas:                1,
+				Strategy:                RollingUpdate,
+				MaxUnavailable:          Percent(50),
+				History:                 10,
+				Unordered:               true,
+				FirstOrdinal:            3,
+				Partition:               2,
+				DeleteClaimsOnScaleDown: true,
+				Claims:                  []Claim{{Name: "data", Size: 1024}},
 			},
 		},
 		{"DaemonSet", "", Set{Strategy: RollingUpdate, MaxUnavailable: 1, History: 10}},
@@ -90,19 +101,35 @@ func TestManifestDefaultsAndZeros(t *testing.T) {
 		{"Job", "", Set{Completions: 1, Parallelism: 1, Retries: 6}},
 		{"Job", "parallelism: 3, suspend: true", Set{Parallelism: 3, Retries: 6, Paused: true}},
 		{
-			"Job", "completions: 0, parallelism: 0, backoffLimit: 0, ttlSecondsAfterFinished: 0, activeDeadlineSeconds: 0",
+			"Job",
+			"completions: 0, parallelism: 0, backoffLimit: 0, ttlSecondsAfterFinished: 0, activeDeadlineSeconds: 0",
 			Set{Completions: -1, Parallelism: -1, TTL: 1, Deadline: 1},
 		},
 		{
 			"Job", "completions: 5, completionMode: Indexed, backoffLimitPerIndex: 2",
-			Set{Completions: 5, Parallelism: 1, Indexed: true, Retries: 1<<31 - 1, Policy: &JobPolicy{RetriesPerIndex: new(2)}},
+			Set{
+				Completions: 5,
+				Parallelism: 1,
+				Indexed:     true,
+				Retries:     1<<31 - 1,
+				Policy:      &JobPolicy{RetriesPerIndex: new(2)},
+			},
 		},
 		{"CronJob", "", Set{Completions: 1, Parallelism: 1, Retries: 6, Schedule: "@daily", Concurrency: Allow, KeepSucceeded: 3, KeepFailed: 1}},
 		{
-			"CronJob", "timeZone: UTC, suspend: true, concurrencyPolicy: Forbid, startingDeadlineSeconds: 0, successfulJobsHistoryLimit: 0, failedJobsHistoryLimit: 0",
+			"CronJob",
+			"timeZone: UTC, suspend: true, concurrencyPolicy: Forbid, startingDeadlineSeconds: 0, successfulJobsHistoryLimit: 0, failedJobsHistoryLimit: 0",
 			Set{
-				Completions: 1, Parallelism: 1, Retries: 6, Schedule: "@daily", TimeZone: "UTC", Paused: true, Concurrency: Forbid, StartingDeadline: 1,
-				KeepSucceeded: -1, KeepFailed: -1,
+				Completions:      1,
+				Parallelism:      1,
+				Retries:          6,
+				Schedule:         "@daily",
+				TimeZone:         "UTC",
+				Paused:           true,
+				Concurrency:      Forbid,
+				StartingDeadline: 1,
+				KeepSucceeded:    -1,
+				KeepFailed:       -1,
 			},
 		},
 	} {
@@ -131,17 +158,42 @@ var richManifest = manifestText("Deployment", "laterField: 1", `
 func TestTemplateBecomesAPod(t *testing.T) {
 	s := convertText(t, richManifest)
 	want := Pod{
-		Labels: clusterparts.Labels{"app": "web"}, Image: "web:1", WorkDir: "/srv", Command: []string{"web", "http://$(POD_IP)", "$$(URL)", "$(HOME)"},
-		Env:    map[string]string{"EARLY": "$$(IP)", "IP": "$(POD_IP)", "URL": "http://$(POD_IP)", "APP": "web"},
-		Ports:  []clusterparts.PodPort{{Name: "http", Port: 80, Protocol: clusterparts.TCP}, {Port: 53, Protocol: clusterparts.UDP}},
-		Claims: []string{"files"}, Grace: 1, StopDelay: 3 * time.Second, NodeSelector: clusterparts.Labels{"disk": "ssd"},
-		Requests: map[string]int64{"cpu": 250, "memory": 2048}, Limits: map[string]int64{"cpu": 1000, "memory": 1024},
-		Readiness: &Probe{HTTP: "/ready", Port: "http", HTTPS: true, Headers: map[string]string{"A": "b"}, Period: 2 * time.Second},
-		Liveness:  &Probe{Command: []string{"check"}, Failures: 5}, Startup: &Probe{TCP: true, Port: "81", GRPC: new("")},
+		Labels:  clusterparts.Labels{"app": "web"},
+		Image:   "web:1",
+		WorkDir: "/srv",
+		Command: []string{"web", "http://$(POD_IP)", "$$(URL)", "$(HOME)"},
+		Env:     map[string]string{"EARLY": "$$(IP)", "IP": "$(POD_IP)", "URL": "http://$(POD_IP)", "APP": "web"},
+		Ports: []clusterparts.PodPort{
+			{Name: "http", Port: 80, Protocol: clusterparts.TCP},
+			{Port: 53, Protocol: clusterparts.UDP},
+		},
+		Claims:       []string{"files"},
+		Grace:        1,
+		StopDelay:    3 * time.Second,
+		NodeSelector: clusterparts.Labels{"disk": "ssd"},
+		Requests:     map[string]int64{"cpu": 250, "memory": 2048},
+		Limits:       map[string]int64{"cpu": 1000, "memory": 1024},
+		Readiness: &Probe{
+			HTTP:    "/ready",
+			Port:    "http",
+			HTTPS:   true,
+			Headers: map[string]string{"A": "b"},
+			Period:  2 * time.Second,
+		},
+		Liveness:    &Probe{Command: []string{"check"}, Failures: 5},
+		Startup:     &Probe{TCP: true, Port: "81", GRPC: new("")},
 		Tolerations: []scheduler.Toleration{{Key: "spot", Operator: scheduler.OpExists}},
 		Security:    Security{User: new(7), ReadOnlyClaims: []string{"files"}},
-		EnvFrom:     []EnvSource{{Secret: "s", Key: "k", Name: "KEY"}}, Volumes: []Volume{{Name: "tmp"}}, Container: "web",
-		Init: []Container{{Name: "setup", Requests: map[string]int64{"memory": 2048}, Security: Security{ReadOnlyClaims: []string{"files"}}}},
+		EnvFrom:     []EnvSource{{Secret: "s", Key: "k", Name: "KEY"}},
+		Volumes:     []Volume{{Name: "tmp"}},
+		Container:   "web",
+		Init: []Container{
+			{
+				Name:     "setup",
+				Requests: map[string]int64{"memory": 2048},
+				Security: Security{ReadOnlyClaims: []string{"files"}},
+			},
+		},
 	}
 	expectSameJSON(t, "the pod", s.Pod, want)
 	unread := []string{"spec.laterField"}
@@ -151,7 +203,8 @@ func TestTemplateBecomesAPod(t *testing.T) {
 		unread = append(unread, "spec.template.spec."+path)
 	}
 	expectSameJSON(t, "unread", s.Unread, unread)
-	if n := strings.Count(string(s.Manifest), "laterField"); n != 2 || !strings.Contains(string(s.Manifest), `"emptyDir":{}`) {
+	n := strings.Count(string(s.Manifest), "laterField")
+	if n != 2 || !strings.Contains(string(s.Manifest), `"emptyDir":{}`) {
 		t.Errorf("the template has lost fields: %s", s.Manifest)
 	}
 }
@@ -162,7 +215,8 @@ func TestOnlyTheMeaningOfATemplateCounts(t *testing.T) {
 		return s.templateHash()
 	}
 	plain := hashOf("", "image: web:1, resources: {limits: {cpu: 500m, memory: 1Gi}}")
-	if hashOf("volumes: [], affinity: null, hostNetwork: false", "resources: {limits: {memory: 1024Mi, cpu: 0.5}, requests: {}}, image: web:1") != plain {
+	if hashOf("volumes: [], affinity: null, hostNetwork: false",
+		"resources: {limits: {memory: 1024Mi, cpu: 0.5}, requests: {}}, image: web:1") != plain {
 		t.Error("another spelling gives another template")
 	}
 	for _, change := range []string{"imagePullPolicy: Always", "laterField: {}", "tty: true"} {
@@ -239,7 +293,8 @@ status: {phase: Running, podIP: 10.1.2.3}
 `
 
 func TestExportedManifestsNameNoNoise(t *testing.T) {
-	written := convertText(t, manifestText("Job", "", "", "image: 'registry.example:5000/web', livenessProbe: {httpGet: {port: 80}}"))
+	written := convertText(t,
+		manifestText("Job", "", "", "image: 'registry.example:5000/web', livenessProbe: {httpGet: {port: 80}}"))
 	expectSameJSON(t, "the job", convertText(t, exportedJob), written)
 	if written.Unread != nil || written.Pod.Labels["job-name"] != "web" {
 		t.Errorf("unread %q, labels %v", written.Unread, written.Pod.Labels)
@@ -248,7 +303,14 @@ func TestExportedManifestsNameNoNoise(t *testing.T) {
 	if err != nil || unread != nil {
 		t.Errorf("unread %q, %v", unread, err)
 	}
-	expectSameJSON(t, "the pod", p, Pod{Namespace: "shop", Name: "db-0", Labels: clusterparts.Labels{"app": "db"}, Image: "db:1", Service: "db", Container: "db"})
+	expectSameJSON(t, "the pod", p, Pod{
+		Namespace: "shop",
+		Name:      "db-0",
+		Labels:    clusterparts.Labels{"app": "db"},
+		Image:     "db:1",
+		Service:   "db",
+		Container: "db",
+	})
 }
 
 func listFaultPaths(err error) (paths []string) {
@@ -265,7 +327,9 @@ func TestInvalidManifestsNameTheirFields(t *testing.T) {
 	deployment := manifestText("Deployment", "", "", "")
 	doubling := "env: [{name: A, value: xxxxxxxx}" + strings.Repeat(", {name: A, value: $(A)$(A)}", 60) + "]"
 	for text, want := range map[string]string{
-		"[]": "", "{kind: Secret, metadata: {name: a}}": "kind", strings.Replace(deployment, "apps/v1", "extensions/v1beta1", 1): "apiVersion",
+		"[]":                                  "",
+		"{kind: Secret, metadata: {name: a}}": "kind",
+		strings.Replace(deployment, "apps/v1", "extensions/v1beta1", 1):                      "apiVersion",
 		"{apiVersion: apps/v1, kind: DaemonSet, metadata: {name: a}}":                        "spec.selector spec.template",
 		strings.Replace(deployment, "{name: web}", "{generateName: web-}", 1):                "metadata.name",
 		strings.Replace(deployment, "{name: web}", "{name: "+strings.Repeat("a", 64)+"}", 1): "metadata.name",
@@ -297,13 +361,15 @@ func TestInvalidManifestsNameTheirFields(t *testing.T) {
 		manifestText("Deployment", "", "", "livenessProbe: {periodSeconds: 1}"):                  container + "livenessProbe",
 		manifestText("Deployment", "", "", "readinessProbe: {tcpSocket: {port: http}}"):          container + "readinessProbe.tcpSocket.port",
 
-		autoscalerText("minReplicas: 0"): "spec.metrics", autoscalerText("minReplicas: 10"): "spec.minReplicas",
+		autoscalerText("minReplicas: 0"):  "spec.metrics",
+		autoscalerText("minReplicas: 10"): "spec.minReplicas",
 		autoscalerText("metrics: [{type: Pods, pods: {metric: {name: a}, target: {type: Value}}}]"):                         "spec.metrics[0].pods.target.type spec.metrics[0].pods.target.value",
 		autoscalerText("metrics: [{type: Pods, pods: {metric: {name: a}, target: {type: AverageValue, averageValue: 0}}}]"): "spec.metrics[0].pods",
 		strings.Replace(autoscalerText(""), "Deployment", "DaemonSet", 1):                                                   "spec.scaleTargetRef.kind",
 	} {
 		_, err := UnreadFields(yamlToJSON(t, text))
-		if _, typed := errors.AsType[*clusterparts.FieldError](err); !typed || strings.Join(listFaultPaths(err), " ") != want {
+		_, typed := errors.AsType[*clusterparts.FieldError](err)
+		if !typed || strings.Join(listFaultPaths(err), " ") != want {
 			t.Errorf("%s:\n%v\nwant faults at %q", text, err, want)
 		}
 	}
@@ -332,7 +398,10 @@ func TestAutoscalerBecomesAutoscale(t *testing.T) {
 	expectSameJSON(t, "autoscale", s.Autoscale, Autoscale{
 		Max: 9,
 		Targets: []Target{
-			{Metric: "cpu", Utilization: 60}, {Metric: "cpu", PerPod: 300, Measured: true}, {Metric: "http_rate", PerPod: 1.5}, {Metric: "lag", Value: 2000},
+			{Metric: "cpu", Utilization: 60},
+			{Metric: "cpu", PerPod: 300, Measured: true},
+			{Metric: "http_rate", PerPod: 1.5},
+			{Metric: "lag", Value: 2000},
 		},
 		Up:   ScalingRules{Tolerance: -1, Strictest: true, Rates: []ScalingRate{{Percent(50), time.Minute}}},
 		Down: ScalingRules{Window: -1, Disabled: true},
@@ -346,24 +415,32 @@ func TestAutoscalerBecomesAutoscale(t *testing.T) {
 func TestBudgetManifests(t *testing.T) {
 	const all = "selector: {}, "
 	for spec, want := range map[string]Budget{
-		all + "minAvailable: 0": {MinAvailable: Percent(0)}, all + "minAvailable: 2": {MinAvailable: 2}, "maxUnavailable: 0": {},
+		all + "minAvailable: 0": {MinAvailable: Percent(0)},
+		all + "minAvailable: 2": {MinAvailable: 2},
+		"maxUnavailable: 0":     {},
 		all + "maxUnavailable: 30%, unhealthyPodEvictionPolicy: AlwaysAllow": {MaxUnavailable: Percent(30), AlwaysEvictUnready: true},
 	} {
-		b, unread, err := BudgetFromManifest(yamlToJSON(t, "{apiVersion: policy/v1, kind: PodDisruptionBudget, metadata: {name: b}, spec: {"+spec+"}}"))
+		b, unread, err := BudgetFromManifest(yamlToJSON(t,
+			"{apiVersion: policy/v1, kind: PodDisruptionBudget, metadata: {name: b}, spec: {"+spec+"}}"))
 		want.Namespace, want.Name, want.Selector = "default", "b", b.Selector
-		if err != nil || unread != nil || b != want || b.Selector.Matches(clusterparts.Labels{LabelSet: "web"}) != strings.HasPrefix(spec, all) {
+		if err != nil || unread != nil || b != want ||
+			b.Selector.Matches(clusterparts.Labels{LabelSet: "web"}) != strings.HasPrefix(spec, all) {
 			t.Errorf("%s: %+v, %q, %v", spec, b, unread, err)
 		}
 	}
 }
 
-// replaceOneField gives the nth field of a manifest an odd value, which changes of single bytes seldom do. n counts from 1.
+// replaceOneField gives the nth field of a manifest an odd value, which changes of single bytes seldom do. n counts
+// from 1.
 func replaceOneField(data []byte, n, choice int) []byte {
 	var doc map[string]any
 	if n == 0 || manifest.Decode(data, &doc) != nil {
 		return data
 	}
-	odd := []any{nil, "", "x", -1, 0, 1.5, int64(1) << 62, true, []any{nil}, []any{1}, []any{map[string]any{}}, map[string]any{}, map[string]any{"a": 1}}
+	odd := []any{
+		nil, "", "x", -1, 0, 1.5, int64(1) << 62, true, []any{nil}, []any{1}, []any{map[string]any{}}, map[string]any{},
+		map[string]any{"a": 1},
+	}
 	var visit func(any)
 	visit = func(value any) {
 		list, _ := value.([]any)
@@ -383,11 +460,16 @@ func replaceOneField(data []byte, n, choice int) []byte {
 	return encodeTree(doc)
 }
 
-// FuzzManifests requires that each decoder gives a valid value or FieldErrors, the same each time, and that a canonical template
-// is its own canonical form.
+// FuzzManifests requires that each decoder gives a valid value or FieldErrors, the same each time, and that a canonical
+// template is its own canonical form.
 func FuzzManifests(f *testing.F) {
 	for _, text := range []string{
-		richManifest, richAutoscaler, exportedJob, exportedPod, manifestText("CronJob", "", "", ""), manifestText("DaemonSet", "", "", ""),
+		richManifest,
+		richAutoscaler,
+		exportedJob,
+		exportedPod,
+		manifestText("CronJob", "", "", ""),
+		manifestText("DaemonSet", "", "", ""),
 		manifestText("StatefulSet", claimTemplateText, "", ""),
 		"{apiVersion: policy/v1, kind: PodDisruptionBudget, metadata: {name: b}, spec: {minAvailable: 5%, selector: {matchLabels: {a: b}}}}",
 		"{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: c}, spec: {accessModes: [ReadWriteMany], resources: {requests: {storage: 1}}}}",
@@ -398,7 +480,8 @@ func FuzzManifests(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte, field, value uint8) {
 		data = replaceOneField(data, int(field), int(value))
 		expectValid := func(err error, validate func() error) {
-			if _, typed := errors.AsType[*clusterparts.FieldError](err); err != nil && !typed || err == nil && validate() != nil {
+			_, typed := errors.AsType[*clusterparts.FieldError](err)
+			if err != nil && !typed || err == nil && validate() != nil {
 				t.Fatal(err, validate())
 			}
 		}
@@ -409,7 +492,11 @@ func FuzzManifests(f *testing.F) {
 		b, _, err := BudgetFromManifest(data)
 		expectValid(err, b.Validate)
 		a, err := decodeAutoscaler(data)
-		expectValid(err, func() error { v := newValidator(autoscalerKind, ""); v.checkAutoscale(&a.Autoscale); return v.Err() })
+		expectValid(err, func() error {
+			v := newValidator(autoscalerKind, "")
+			v.checkAutoscale(&a.Autoscale)
+			return v.Err()
+		})
 		s, err := FromManifest(data)
 		expectValid(err, s.Validate)
 		if err != nil {

@@ -48,7 +48,8 @@ func (r podReader) readVolume(o jsonObject) {
 	o.convertsTo("name", at+".name")
 	v := &Volume{Name: o.takeString("name")}
 	files := volumeReader{podReader{r.manifestReader, r.pod, at + "."}, v}
-	switch kind, source := o.takeUnion("persistentVolumeClaim", "emptyDir", "hostPath", "configMap", "secret", "downwardAPI", "projected"); kind {
+	switch kind, source := o.takeUnion("persistentVolumeClaim", "emptyDir", "hostPath", "configMap", "secret",
+		"downwardAPI", "projected"); kind {
 	case "persistentVolumeClaim":
 		v.Claim = r.readClaimName(source)
 		if !r.restrictMounts(v.Name, source.takeBool("readOnly")) {
@@ -133,7 +134,8 @@ func (r volumeReader) readFiles(kind string, source jsonObject, nameField string
 			s.Field = readFieldRef(ref)
 		} else if kind != "" {
 			s.Field, s.Divisor, s.Container = readResourceFieldRef(ref)
-			if strings.HasPrefix(s.Field, "requests.") && len(r.pod.AllContainers()) > 1 { // the file has the sum of all
+			if strings.HasPrefix(s.Field, "requests.") && len(r.pod.AllContainers()) > 1 {
+				// The file has the sum of all.
 				ref.markUnread("containerName")
 			}
 		}
@@ -144,7 +146,12 @@ func (r volumeReader) readFiles(kind string, source jsonObject, nameField string
 func (r containerReader) readMounts() {
 	for i, o := range r.object.takeObjects("volumeMounts") {
 		o.requireFields("name", "mountPath")
-		for field, converted := range map[string]string{"name": "volume", "mountPath": "path", "subPath": "subPath", "mountPropagation": "propagation"} {
+		for field, converted := range map[string]string{
+			"name":             "volume",
+			"mountPath":        "path",
+			"subPath":          "subPath",
+			"mountPropagation": "propagation",
+		} {
 			o.convertsTo(field, fmt.Sprintf("%smounts[%d].%s", r.prefix, i, converted))
 		}
 		o.dropIfEqual("mountPropagation", "None")
@@ -153,8 +160,12 @@ func (r containerReader) readMounts() {
 			r.into.Security.Other = append(r.into.Security.Other, "recursiveReadOnly")
 		}
 		r.into.Mounts = append(r.into.Mounts, Mount{
-			Volume: o.takeString("name"), Path: o.takeString("mountPath"), SubPath: o.takeString("subPath"),
-			SubPathExpr: o.takeString("subPathExpr"), ReadOnly: o.takeBool("readOnly"), Propagation: o.takeString("mountPropagation"),
+			Volume:      o.takeString("name"),
+			Path:        o.takeString("mountPath"),
+			SubPath:     o.takeString("subPath"),
+			SubPathExpr: o.takeString("subPathExpr"),
+			ReadOnly:    o.takeBool("readOnly"),
+			Propagation: o.takeString("mountPropagation"),
 		})
 	}
 }

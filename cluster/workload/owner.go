@@ -20,18 +20,19 @@ import (
 type Owner[T any] struct {
 	// Prefix begins the store keys of the rows, and ends in a slash: "/rooms/". Required.
 	Prefix string
-	// Set says what a row wants. It must be pure. If it fails, or its result is invalid, the row's state is Invalid and its
-	// pods stay. Required.
+	// Set says what a row wants. It must be pure. If it fails, or its result is invalid, the row's state is Invalid and
+	// its pods stay. Required.
 	Set func(T) (Set, error)
-	// Services and Routes say how the set is reached, with at most 64 of each. They must be pure. The controller keeps these rows as
-	// they say, and they are deleted with the row; [Table.Wait] waits for them. They are in the set's namespace, get the row as their
-	// Owner and [LabelDerived], and by default have the set's name. A service without a Selector or an ExternalName selects the set's
-	// pods by [LabelSet], and a route without a Service or Paths leads to the service with the set's name. A name that somebody else
-	// has taken is left alone, and the status says so. Default: none.
+	// Services and Routes say how the set is reached, with at most 64 of each. They must be pure. The controller keeps
+	// these rows as they say, and they are deleted with the row; [Table.Wait] waits for them. They are in the set's
+	// namespace, get the row as their Owner and [LabelDerived], and by default have the set's name. A service without a
+	// Selector or an ExternalName selects the set's pods by [LabelSet], and a route without a Service or Paths leads to
+	// the service with the set's name. A name that somebody else has taken is left alone, and the status says so.
+	// Default: none.
 	Services func(T) []clusterparts.Service
 	Routes   func(T) []Route
-	// Rollback makes the row for [Table.Rollback] of the current one and an earlier one. Default: the earlier one as a whole,
-	// unless that would delete claims.
+	// Rollback makes the row for [Table.Rollback] of the current one and an earlier one. Default: the earlier one as a
+	// whole, unless that would delete claims.
 	Rollback func(current, earlier T) (T, error)
 
 	checkKey func(rowKey string, row T) error // for the built-in tables
@@ -120,7 +121,10 @@ func (o Owner[T]) TableOn(store table.Store) *Table[T] {
 	rollBack := func(ctx context.Context, key string, history []Revision, number int) (raftstore.Revision, error) {
 		return rows.Update(ctx, key, func(row *T) error { return o.rollBackRow(key, row, history, number) })
 	}
-	return &Table[T]{Table: rows, owned: &ownedRows{store: store, prefix: o.Prefix, decode: o.decodeRow, rollBackRow: rollBack}}
+	return &Table[T]{
+		Table: rows,
+		owned: &ownedRows{store: store, prefix: o.Prefix, decode: o.decodeRow, rollBackRow: rollBack},
+	}
 }
 
 func (o Owner[T]) admitRow(tx *raftstore.Tx, key string, old, row *T) error {
@@ -177,7 +181,8 @@ func admitSet(tx *raftstore.Tx, prefix, key string, before, set *Set, row any) e
 // readStatusTx returns a row and its status, which is zero if it has none yet.
 func readStatusTx(tx *raftstore.Tx, owner string) (row raftstore.KV, s Status) {
 	row, _ = tx.Get(owner) // an error of the store also fails the transaction
-	if kv, err := tx.Get(statusPrefix + owner); err != nil || json.Unmarshal(kv.Value, &s) != nil || s.Created != row.Create {
+	kv, err := tx.Get(statusPrefix + owner)
+	if err != nil || json.Unmarshal(kv.Value, &s) != nil || s.Created != row.Create {
 		return row, Status{}
 	}
 	return row, s

@@ -38,7 +38,8 @@ func findTarget(get func(key string) (raftstore.KV, error), target string) (raft
 	}
 	var s struct{ Kind Kind }
 	row, err := get(setPrefix + splitSetKey(target))
-	if err == nil && (json.Unmarshal(row.Value, &s) != nil || !strings.HasPrefix(target, string(cmp.Or(s.Kind, Deployment))+"/")) {
+	if err == nil && (json.Unmarshal(row.Value, &s) != nil ||
+		!strings.HasPrefix(target, string(cmp.Or(s.Kind, Deployment))+"/")) {
 		return raftstore.KV{}, missing
 	}
 	return row, err
@@ -48,9 +49,11 @@ func findLocalTarget(ctx context.Context, store table.Store, target string) (raf
 	return findTarget(func(key string) (raftstore.KV, error) { return store.Get(ctx, key, raftstore.Local()) }, target)
 }
 
-// findOwnAutoscaler returns the key of the autoscaler that names a set or, having done so, still keeps the set's replicas from having
-// an effect. Then until says for how long.
-func (c *ownerController) findOwnAutoscaler(ctx context.Context, m *managedSet, target string) (key, until string, err error) {
+// findOwnAutoscaler returns the key of the autoscaler that names a set or, having done so, still keeps the set's
+// replicas from having an effect. Then until says for how long.
+func (c *ownerController) findOwnAutoscaler(
+	ctx context.Context, m *managedSet, target string,
+) (key, until string, err error) {
 	if rows := c.autoscalers.By("target", target); len(rows) > 0 {
 		return rows[0].Value.key, "", nil
 	}
@@ -71,7 +74,8 @@ func (c *ownerController) findOwnAutoscaler(ctx context.Context, m *managedSet, 
 	case exists && (!written || m.row.Mod <= last.Revision):
 		return key, untilApplied, nil
 	case !exists && written: // the controller sees two writes at once, and the row's may have been the first
-		if _, err := c.Store.Get(ctx, manifestPrefix+key, raftstore.AtRevision(m.row.Mod)); !errors.Is(err, raftstore.ErrNotFound) {
+		_, err := c.Store.Get(ctx, manifestPrefix+key, raftstore.AtRevision(m.row.Mod))
+		if !errors.Is(err, raftstore.ErrNotFound) {
 			return key, untilApplied, ctx.Err()
 		}
 	}
@@ -93,28 +97,31 @@ func (c *ownerController) changesReplicas(ctx context.Context, m *managedSet) bo
 	}
 	r, unread := readRevision(ctx, c.Store, m.owner, m.status.Templates[n-1].Hash)
 	before, invalid := c.decode(m.key, r.Row)
-	return unread == nil && invalid == nil && !m.set.omitsReplicas() && (before.Replicas != m.set.Replicas || before.omitsReplicas())
+	return unread == nil && invalid == nil && !m.set.omitsReplicas() &&
+		(before.Replicas != m.set.Replicas || before.omitsReplicas())
 }
 
 // keepScaledReplicas returns a set with the number that an autoscaler has left, until its row is written again. So an
-// autoscaler that is deleted removes no pods and no claims. With the until of findOwnAutoscaler a write does not count either:
-// without the slip, its replicas would have had no effect, unless they are 0.
+// autoscaler that is deleted removes no pods and no claims. With the until of findOwnAutoscaler a write does not count
+// either: without the slip, its replicas would have had no effect, unless they are 0.
 func (m *managedSet) keepScaledReplicas(s Set, until string) Set {
 	slipped := until != "" && s.Replicas > 0 && m.status.Replicas > 0
 	scales := s.effectiveKind() == Deployment || s.Kind == StatefulSet
-	if !scales || s.Autoscale != nil || s.omitsReplicas() || m.isRewritten() && !slipped || len(m.status.Templates) == 0 || s.Replicas == m.status.Replicas {
+	if !scales || s.Autoscale != nil || s.omitsReplicas() || m.isRewritten() && !slipped ||
+		len(m.status.Templates) == 0 || s.Replicas == m.status.Replicas {
 		return s
 	}
 	if !slipped {
 		until = untilApplied
 	}
 	s.Replicas = m.status.Replicas
-	s.Unread = append(slices.Clip(s.Unread), fmt.Sprintf("spec.replicas: the %d of an autoscaler stay %s", s.Replicas, until))
+	s.Unread = append(slices.Clip(s.Unread), fmt.Sprintf("spec.replicas: the %d of an autoscaler stay %s",
+		s.Replicas, until))
 	return s
 }
 
-// checkNewTarget refuses to turn an autoscaler from one set to another that would lose claims by it, since the name may be a slip. The
-// way back is open.
+// checkNewTarget refuses to turn an autoscaler from one set to another that would lose claims by it, since the name may
+// be a slip. The way back is open.
 func checkNewTarget(tx *raftstore.Tx, a autoscaler) error {
 	stored, _ := tx.Get(manifestPrefix + a.key) // an error of the store also fails the transaction
 	before, invalid := decodeAutoscaler(stored.Value)
@@ -134,7 +141,8 @@ func checkNewTarget(tx *raftstore.Tx, a autoscaler) error {
 		return nil //nolint:nilerr // no claim is at stake
 	}
 	return fieldError(autoscalerKind, a.key, "spec.scaleTargetRef", fmt.Sprintf(
-		"changes from %s to %s, whose claims it could delete; if that is meant, delete the autoscaler first", before.target, a.target))
+		"changes from %s to %s, whose claims it could delete; if that is meant, delete the autoscaler first",
+		before.target, a.target))
 }
 
 // checkScaledReplicas refuses a rollback that would end keepScaledReplicas and thereby delete claims.
@@ -143,9 +151,11 @@ func (t *ownedRows) checkScaledReplicas(ctx context.Context, key string) error {
 	if err != nil || status.Observed != row.Mod || !status.Memory.Evaluated.IsZero() {
 		return err
 	}
-	if s, invalid := t.decode(key, row.Value); invalid == nil && s.DeleteClaimsOnScaleDown && !s.omitsReplicas() && s.Replicas < status.Replicas {
+	s, invalid := t.decode(key, row.Value)
+	if invalid == nil && s.DeleteClaimsOnScaleDown && !s.omitsReplicas() && s.Replicas < status.Replicas {
 		return fieldError(string(s.Kind), key, "spec.replicas", fmt.Sprintf(
-			"is %d, and an autoscaler has left %d; apply the number that you want first, or the rollback would delete claims", s.Replicas, status.Replicas))
+			"is %d, and an autoscaler has left %d; apply the number that you want first, or the rollback would delete claims",
+			s.Replicas, status.Replicas))
 	}
 	return nil
 }

@@ -15,7 +15,8 @@ import (
 
 const digits = "0123456789"
 
-// applyClaimRetention makes a StatefulSet the owner of its existing claims, or ends that, when DeleteClaimsWithSet has changed.
+// applyClaimRetention makes a StatefulSet the owner of its existing claims, or ends that, when DeleteClaimsWithSet has
+// changed.
 func (c *ownerController) applyClaimRetention(ctx context.Context, m *managedSet) error {
 	owns := m.set.DeleteClaimsWithSet
 	if m.set.Kind != StatefulSet || m.claimsAt == m.row.Mod {
@@ -71,8 +72,8 @@ func isClaimOfSet(claimKey, rowKey string) bool {
 	return strings.HasSuffix(strings.TrimRight(claimKey, digits), "-"+path.Base(rowKey)+"-")
 }
 
-// findClaimsByName finds those that have no owner. It finds none if another set's pod uses one: that set has the same name in
-// another table, and the claims are its own.
+// findClaimsByName finds those that have no owner. It finds none if another set's pod uses one: that set has the same
+// name in another table, and the claims are its own.
 func (c *ownerController) findClaimsByName(ctx context.Context, m *managedSet) (keys []string, err error) {
 	namespace, name := path.Split(splitSetKey(m.key))
 	for _, template := range m.set.Claims {
@@ -82,7 +83,9 @@ func (c *ownerController) findClaimsByName(ctx context.Context, m *managedSet) (
 				return nil, err
 			}
 			var claim Claim
-			if key := kv.Key[len(claimPrefix):]; strings.TrimRight(key, digits) == prefix && json.Unmarshal(kv.Value, &claim) == nil && claim.Owner == "" {
+			key := kv.Key[len(claimPrefix):]
+			if strings.TrimRight(key, digits) == prefix && json.Unmarshal(kv.Value, &claim) == nil &&
+				claim.Owner == "" {
 				keys = append(keys, key)
 			}
 		}
@@ -103,13 +106,14 @@ func (c *ownerController) findClaimsByName(ctx context.Context, m *managedSet) (
 	return keys, nil
 }
 
-// disownClaimsTx takes a StatefulSet off its claims as their owner, as far as one transaction allows, and reports whether that
-// was all of them.
+// disownClaimsTx takes a StatefulSet off its claims as their owner, as far as one transaction allows, and reports
+// whether that was all of them.
 func disownClaimsTx(tx *raftstore.Tx, prefix, key string) (all bool, err error) {
 	claims, done := table.NewOn[Claim](nil, claimPrefix), 0 // the transaction has the store
 	for kv := range tx.Range(raftstore.Range{Prefix: claimPrefix + path.Dir(splitSetKey(key)) + "/"}) {
 		var c Claim
-		if !isClaimOfSet(kv.Key, key) || json.Unmarshal(kv.Value, &c) != nil || c.Owner != prefix+key || c.OwnerCreated == 0 {
+		if !isClaimOfSet(kv.Key, key) || json.Unmarshal(kv.Value, &c) != nil || c.Owner != prefix+key ||
+			c.OwnerCreated == 0 {
 			continue
 		}
 		done++
@@ -134,12 +138,14 @@ func admitDeletion(tx *raftstore.Tx, prefix, key string, s *Set) error {
 	}
 	all, err := disownClaimsTx(tx, prefix, key)
 	if err == nil && !all {
-		err = fmt.Errorf("workload: %s still owns claims that it is to leave; try again in a moment: %w", key, raftstore.ErrConflict)
+		err = fmt.Errorf("workload: %s still owns claims that it is to leave; try again in a moment: %w",
+			key, raftstore.ErrConflict)
 	}
 	return err
 }
 
-// checkNewOwner refuses to give a row with data to an owner that does not exist, since a slip in the key would delete the data.
+// checkNewOwner refuses to give a row with data to an owner that does not exist, since a slip in the key would delete
+// the data.
 func (v *validator) checkNewOwner(tx *raftstore.Tx, before, d dependent) {
 	if d != before && d.owner != "" && d.isOrphaned(tx.Get(d.owner)) {
 		v.Addf("owner", "is %q, which does not exist; that would delete the data", d.owner)

@@ -27,7 +27,8 @@ func (l *upgradeLab) listClaims() (keys []string) {
 func (l *upgradeLab) refusedAt(path string) func(raftstore.Revision, error) {
 	return func(_ raftstore.Revision, err error) {
 		l.Helper()
-		if f, ok := errors.AsType[*clusterparts.FieldError](err); !ok || f.Path != path || strings.HasPrefix(f.Reason, "and ") {
+		f, ok := errors.AsType[*clusterparts.FieldError](err)
+		if !ok || f.Path != path || strings.HasPrefix(f.Reason, "and ") {
 			l.Errorf("%v; want it refused for %q", err, path)
 		}
 	}
@@ -43,10 +44,16 @@ func TestClaimsOfAStatefulSetCannotChange(t *testing.T) {
 		set := database(1)
 		l.check(l.Sets.Put(l.Context(), "default/db", set))
 		l.put("StatefulSet", claimTemplateText, "web:1")
-		for _, set.Claims = range [][]Claim{nil, {{Name: "data", Shared: true}}, {{Name: "data"}, {Name: "wal"}}, {{Name: "renamed"}}} {
+		for _, set.Claims = range [][]Claim{
+			nil,
+			{{Name: "data", Shared: true}},
+			{{Name: "data"}, {Name: "wal"}},
+			{{Name: "renamed"}},
+		} {
 			l.refusedAt("claims")(l.Sets.Put(l.Context(), "default/db", set))
 		}
-		l.refusedAt("spec.volumeClaimTemplates")(l.Manifests.Put(l.Context(), databaseKey, yamlToJSON(l, unreadManifest("StatefulSet", "", "web:1"))))
+		l.refusedAt("spec.volumeClaimTemplates")(l.Manifests.Put(l.Context(), databaseKey,
+			yamlToJSON(l, unreadManifest("StatefulSet", "", "web:1"))))
 
 		l.check(l.store.Put(l.Context(), setPrefix+"default/db", encodeTree(set))) // past the table
 		l.check(l.Pods.Delete(l.Context(), "default/db-0"))
@@ -65,7 +72,10 @@ func TestClaimsStayOnceTheSetIsToLeaveThem(t *testing.T) {
 			l.check(nil, err)
 			l.check(l.store.Update(l.Context(), func(tx *raftstore.Tx) (err error) {
 				for i := range claims {
-					err = errors.Join(err, l.Claims.PutTx(tx, fmt.Sprint("default/data-db-", i), Claim{Owner: setPrefix + "default/db", OwnerCreated: created}))
+					err = errors.Join(err, l.Claims.PutTx(tx, fmt.Sprint("default/data-db-", i), Claim{
+						Owner:        setPrefix + "default/db",
+						OwnerCreated: created,
+					}))
 				}
 				return err
 			}))

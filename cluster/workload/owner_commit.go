@@ -21,15 +21,17 @@ const (
 	perPodOverhead   = 2 << 10 // keys, name, status and conditions
 )
 
-// countsInterval is how often a status is written if only its numbers or its message have changed. Otherwise each step of a pod would cost
-// a second write.
+// countsInterval is how often a status is written if only its numbers or its message have changed. Otherwise each step
+// of a pod would cost a second write.
 const countsInterval = 500 * time.Millisecond
 
 // errOutdated means that the store has changed since a plan was made.
 var errOutdated = errors.New("workload: the plan is outdated")
 
 // commitChanges applies a plan in one transaction, and returns when to plan again.
-func (c *ownerController) commitChanges(ctx context.Context, m *managedSet, changes Changes, expiredReadings []string) (time.Duration, error) {
+func (c *ownerController) commitChanges(
+	ctx context.Context, m *managedSet, changes Changes, expiredReadings []string,
+) (time.Duration, error) {
 	c.dropBlockedPods(ctx, m, &changes)
 	s := &changes.Status
 	s.Created, s.Observed, s.Puts = m.row.Create, m.row.Mod, m.row.Version
@@ -39,7 +41,8 @@ func (c *ownerController) commitChanges(ctx context.Context, m *managedSet, chan
 	if s.State != m.status.State {
 		s.Changed = time.Now().UTC()
 	}
-	acts := changes.Expired || len(changes.Create)+len(changes.Delete)+len(changes.CreateJobs)+len(changes.DeleteJobs)+len(expiredReadings) > 0
+	acts := changes.Expired ||
+		len(changes.Create)+len(changes.Delete)+len(changes.CreateJobs)+len(changes.DeleteJobs)+len(expiredReadings) > 0
 	if !acts && sameStatus(withoutCounts(*s), withoutCounts(m.stored)) {
 		m.status = *s
 		if sameStatus(*s, m.stored) {
@@ -56,7 +59,8 @@ func (c *ownerController) commitChanges(ctx context.Context, m *managedSet, chan
 		for _, key := range expiredReadings {
 			tx.Delete(key)
 		}
-		return errors.Join(c.writeStatusTx(tx, m, s), c.writePodsTx(tx, &changes), c.writeOtherRowsTx(tx, m, &changes), c.writeJobsTx(tx, m, &changes))
+		return errors.Join(c.writeStatusTx(tx, m, s), c.writePodsTx(tx, &changes), c.writeOtherRowsTx(tx, m, &changes),
+			c.writeJobsTx(tx, m, &changes))
 	}, c.Fenced())
 	if err != nil {
 		return 0, err
@@ -76,7 +80,8 @@ func (c *ownerController) commitChanges(ctx context.Context, m *managedSet, chan
 	return changes.Again, c.PodCache.WaitRevision(ctx, rev)
 }
 
-// dropBlockedPods takes the pods out of a plan whose name or claims are still somebody else's, and says so in the status.
+// dropBlockedPods takes the pods out of a plan whose name or claims are still somebody else's, and says so in the
+// status.
 func (c *ownerController) dropBlockedPods(ctx context.Context, m *managedSet, changes *Changes) {
 	predecessor := ""
 	if len(changes.Create) > 0 && m.set.Pod.AtMostOne {
@@ -93,13 +98,16 @@ func (c *ownerController) dropBlockedPods(ctx context.Context, m *managedSet, ch
 		for _, name := range p.Claims {
 			row, err := c.Claims.Get(ctx, p.Namespace+"/"+name, raftstore.Local())
 			// That of an earlier row with this key is about to be, and what a pod wrote into it would be lost.
-			if d := row.Value.asDependent(); err == nil && (row.Value.Status.Deleting || d.owner == m.owner && d.isOrphaned(m.row, nil)) {
+			d := row.Value.asDependent()
+			if err == nil && (row.Value.Status.Deleting || d.owner == m.owner && d.isOrphaned(m.row, nil)) {
 				reason = "the claim " + row.Key + " is being deleted"
 			}
 		}
 		if reason != "" {
 			changes.Status.Message, changes.Again = reason, soonerOf(changes.Again, blockedRetry)
-			changes.CreateClaims = slices.DeleteFunc(changes.CreateClaims, func(c Claim) bool { return slices.Contains(p.Claims, c.Name) })
+			changes.CreateClaims = slices.DeleteFunc(changes.CreateClaims, func(c Claim) bool {
+				return slices.Contains(p.Claims, c.Name)
+			})
 		}
 		return reason != ""
 	})
@@ -151,9 +159,16 @@ func (c *ownerController) writeStatusTx(tx *raftstore.Tx, m *managedSet, s *Stat
 			tx.Delete(revisionKey(m.owner, old.Hash))
 		}
 	}
-	if m.planner != nil && hasNewestTemplate(*s, m.planner.hash) && (m.stored.Observed != s.Observed || !hasNewestTemplate(m.stored, m.planner.hash)) {
+	if m.planner != nil && hasNewestTemplate(*s, m.planner.hash) &&
+		(m.stored.Observed != s.Observed || !hasNewestTemplate(m.stored, m.planner.hash)) {
 		newest := s.Templates[len(s.Templates)-1]
-		data, err := json.Marshal(Revision{Number: newest.Number, Hash: newest.Hash, Pod: m.set.Pod, Manifest: m.set.Manifest, Row: m.validRow})
+		data, err := json.Marshal(Revision{
+			Number:   newest.Number,
+			Hash:     newest.Hash,
+			Pod:      m.set.Pod,
+			Manifest: m.set.Manifest,
+			Row:      m.validRow,
+		})
 		if err != nil {
 			return err
 		}
@@ -191,8 +206,11 @@ func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error 
 		if err != nil || row.Value.Origin != p.Origin || row.Value.Finished() != p.Finished() {
 			return errOutdated
 		}
-		// A node of an earlier version takes Fail for Move. So a pod that has not begun is deleted, or it might be placed again and again.
-		if s := row.Value.Status; changes.Status.Memory.Failure != "" && !p.Finished() && s.Node != "" && len(s.Addrs) > 0 && s.Stop != Delete {
+		// A node of an earlier version takes Fail for Move. So a pod that has not begun is deleted, or it might be
+		// placed again and again.
+		s := row.Value.Status
+		if changes.Status.Memory.Failure != "" && !p.Finished() && s.Node != "" && len(s.Addrs) > 0 &&
+			s.Stop != Delete {
 			err = c.Pods.failTx(tx, p.Key(), why)
 		} else {
 			err = c.Pods.discardTx(tx, p.Key())

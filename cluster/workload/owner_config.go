@@ -18,8 +18,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// A set rolls for Set.RollOn by a counter in its template. The versions themselves would change the template when the field is first
-// set, or first read from a manifest, and so an upgrade would replace pods.
+// A set rolls for Set.RollOn by a counter in its template. The versions themselves would change the template when the
+// field is first set, or first read from a manifest, and so an upgrade would replace pods.
 
 // AnnotationConfigChanges is on the pods of a set that has been rolled for Set.RollOn. It counts how often.
 const AnnotationConfigChanges = "clusterparts.github.io/config-changes"
@@ -36,7 +36,8 @@ func (v *validator) checkRollOn(names []string) {
 		return
 	}
 	for i, text := range names {
-		if kind, name, _ := strings.Cut(text, "/"); kind != "ConfigMap" && kind != "Secret" || name != "*" && manifest.DNSSubdomain(name) != "" {
+		kind, name, _ := strings.Cut(text, "/")
+		if kind != "ConfigMap" && kind != "Secret" || name != "*" && manifest.DNSSubdomain(name) != "" {
 			v.Addf(fmt.Sprintf("rollOn[%d]", i), `is %.70q; must be "ConfigMap/" or "Secret/", and a name or "*"`, text)
 		}
 	}
@@ -53,7 +54,8 @@ func (r *manifestReader) readRollOn(s *Set) {
 	}
 }
 
-// readReloaderAnnotations returns Set.RollOn for the annotations of stakater/Reloader on a workload, and those that take no effect.
+// readReloaderAnnotations returns Set.RollOn for the annotations of stakater/Reloader on a workload, and those that
+// take no effect.
 func readReloaderAnnotations(annotations map[string]string, prefix string) (rollOn, unread []string) {
 	const domain = "reloader.stakater.com/"
 	isTrue := func(key string) bool { on, _ := strconv.ParseBool(annotations[key]); return on }
@@ -74,7 +76,8 @@ func readReloaderAnnotations(annotations map[string]string, prefix string) (roll
 		}
 	}
 	for key := range annotations {
-		if strings.Contains(key, domain) && !strings.HasSuffix(key, "/auto") && !strings.HasSuffix(key, domain+"reload") ||
+		if strings.Contains(key, domain) && !strings.HasSuffix(key, "/auto") &&
+			!strings.HasSuffix(key, domain+"reload") ||
 			strings.HasSuffix(key, ".exclude."+domain+"reload") {
 			unread = append(unread, prefix+key)
 		}
@@ -82,8 +85,9 @@ func readReloaderAnnotations(annotations map[string]string, prefix string) (roll
 	return rollOn, unread
 }
 
-// newConfigVersions reads the ConfigMaps or the Secrets as a text that changes with their values. That of a Secret is the random one
-// in its row, so it tells nothing of the values, and stays when the key is rotated. It is "" for one that is to be ignored.
+// newConfigVersions reads the ConfigMaps or the Secrets as a text that changes with their values. That of a Secret is
+// the random one in its row, so it tells nothing of the values, and stays when the key is rotated. It is "" for one
+// that is to be ignored.
 func newConfigVersions(store *raftstore.Store, prefix string) *table.Table[string] {
 	t := table.New[string](store, prefix)
 	t.Codec.Decode = func(data []byte, version *string) error {
@@ -168,7 +172,8 @@ func (c *ownerController) watchConfig(versions *table.Cache[string]) func(contex
 	}
 }
 
-// followConfig gives the set a new template if a version differs from the one last seen. The next status stores both at once.
+// followConfig gives the set a new template if a version differs from the one last seen. The next status stores both at
+// once.
 func (c *ownerController) followConfig(ctx context.Context, m *managedSet) error {
 	memory, namespace := &m.status.Memory, path.Dir(splitSetKey(m.key))
 	if len(m.set.RollOn) == 0 && !m.followsConfig && memory.Config == nil {
@@ -179,7 +184,8 @@ func (c *ownerController) followConfig(ctx context.Context, m *managedSet) error
 	c.rollingOn.setEntry(namespace, m.key, m.followsConfig)
 	c.mu.Unlock()
 	// An Apply that changes the row and its configuration is to make one rollout.
-	if err := errors.Join(c.configMaps.WaitRevision(ctx, m.row.Mod), c.secrets.WaitRevision(ctx, m.row.Mod)); err != nil {
+	err := errors.Join(c.configMaps.WaitRevision(ctx, m.row.Mod), c.secrets.WaitRevision(ctx, m.row.Mod))
+	if err != nil {
 		return err
 	}
 	versions, changed := map[string]string{}, false

@@ -38,7 +38,8 @@ type ownerController struct {
 	drainsRead watch.Revision
 }
 
-// managedSet is the controller's state of one row. Only the worker that has the row's key uses it, except for the changes.
+// managedSet is the controller's state of one row. Only the worker that has the row's key uses it, except for the
+// changes.
 type managedSet struct {
 	key, owner string
 	row        raftstore.KV // the version that was last decoded
@@ -55,9 +56,10 @@ type managedSet struct {
 	unexposed     string             // why they do not
 	pinned        bool               // a budget keeps one of its pods on a node that is drained
 	followsConfig bool               // it is among rollingOn
-	skewed        bool               // the times of one of its pods were in the future, and reading it again would give other ones
-	plannedAt     time.Time          // of a DaemonSet
-	busyAt        time.Time          // when its row or one of its pods last changed
+	// The times of one of its pods were in the future, and reading it again would give other ones.
+	skewed    bool
+	plannedAt time.Time // of a DaemonSet
+	busyAt    time.Time // when its row or one of its pods last changed
 
 	status    Status // of the last plan
 	stored    Status // as in the store
@@ -253,8 +255,8 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 	return retryIfOutdated(after, err)
 }
 
-// paceDaemonSet returns how long the next plan is to wait. Each visits all nodes that are not settled, which may be thousands, and each
-// of those brings more changes.
+// paceDaemonSet returns how long the next plan is to wait. Each visits all nodes that are not settled, which may be
+// thousands, and each of those brings more changes.
 func (m *managedSet) paceDaemonSet() (wait time.Duration) {
 	const unpaced, perNode = 100, 20 * time.Microsecond
 	if x := m.planner.daemons; x != nil {
@@ -266,12 +268,12 @@ func (m *managedSet) paceDaemonSet() (wait time.Duration) {
 	return wait
 }
 
-// A set is unloaded when it has been idle for so long. Loading a pod takes a few microseconds, so that stays below a hundredth of the
-// time, whatever happens.
+// A set is unloaded when it has been idle for so long. Loading a pod takes a few microseconds, so that stays below a
+// hundredth of the time, whatever happens.
 const idlePerSet, idlePerPod = 2 * time.Second, time.Millisecond
 
-// unloadIfIdle drops the state of a set that has nothing to do, or returns when to try again. The next change loads it as a new
-// leader does. Sets that follow nodes or configuration, or would search for their claims again, stay.
+// unloadIfIdle drops the state of a set that has nothing to do, or returns when to try again. The next change loads it
+// as a new leader does. Sets that follow nodes or configuration, or would search for their claims again, stay.
 func (c *ownerController) unloadIfIdle(m *managedSet) time.Duration {
 	if m.set.Kind == DaemonSet || m.set.DeleteClaimsWithSet || m.followsConfig || m.skewed || m.invalid != nil {
 		return 0
@@ -312,7 +314,13 @@ func (c *ownerController) loadSet(ctx context.Context, key string, kv raftstore.
 		if m != nil { // one that was unloaded keeps its entry in surges, or a drain would not wait for it
 			c.forgetSet(key)
 		}
-		m = &managedSet{key: key, owner: kv.Key, history: map[string]Pod{}, changedPods: map[string]bool{}, changedNodes: map[string]bool{}}
+		m = &managedSet{
+			key:          key,
+			owner:        kv.Key,
+			history:      map[string]Pod{},
+			changedPods:  map[string]bool{},
+			changedNodes: map[string]bool{},
+		}
 		row, err := Statuses(c.Store).Get(ctx, kv.Key, raftstore.Local())
 		if _, damaged := errors.AsType[*table.DecodeError](err); !damaged && ignoreNotFound(err) != nil {
 			return nil, err
@@ -352,11 +360,13 @@ func (c *ownerController) adoptRow(ctx context.Context, m *managedSet, data []by
 	case err != nil:
 		return err
 	case m.status.Kind != "" && m.status.Kind != set.effectiveKind():
-		return fieldError(string(set.effectiveKind()), m.key, "kind", fmt.Sprintf("cannot change from %s; delete the row first", m.status.Kind))
+		return fieldError(string(set.effectiveKind()), m.key,
+			"kind", fmt.Sprintf("cannot change from %s; delete the row first", m.status.Kind))
 	case m.status.Memory.Claims != nil && !slices.Equal(m.status.Memory.Claims, listClaimNames(set.Claims)):
 		return fieldError(string(StatefulSet), m.key, "claims", claimsCannotChange)
 	case len(data) > maxRowBytes:
-		return fieldError(string(set.effectiveKind()), m.key, "", fmt.Sprintf("has %d bytes; must have at most %d", len(data), maxRowBytes))
+		return fieldError(string(set.effectiveKind()), m.key, "", fmt.Sprintf("has %d bytes; must have at most %d",
+			len(data), maxRowBytes))
 	}
 	set.markConfigChanges(m.status.Memory.ConfigChanges)
 	m.set, m.validRow, m.podBytes = set, data, max(m.podBytes, encodedSize(set.Pod))
@@ -402,7 +412,8 @@ func (c *ownerController) updatePlanner(m *managedSet) bool {
 		m.busyAt = time.Now()
 		if row, ok := c.PodCache.Get(key); ok && m.ownsPod(row.Value) {
 			m.planner.pods.putPod(boundTimes(row.Value, m.busyAt.UTC()))
-			m.skewed = m.skewed || m.set.MinReady > 0 && row.Value.Status.ReadySince.After(m.busyAt) || row.Value.exitTime().After(m.busyAt)
+			m.skewed = m.skewed || m.set.MinReady > 0 && row.Value.Status.ReadySince.After(m.busyAt) ||
+				row.Value.exitTime().After(m.busyAt)
 		} else {
 			m.planner.pods.dropPod(path.Base(key))
 		}
@@ -410,8 +421,8 @@ func (c *ownerController) updatePlanner(m *managedSet) bool {
 	return synced || m.set.Kind != DaemonSet
 }
 
-// boundTimes returns the pod, or a copy in which the times from its node's clock lie between its creation and now. So a node whose
-// clock is wrong neither holds up a rollout or a Job, nor makes a pod available at once.
+// boundTimes returns the pod, or a copy in which the times from its node's clock lie between its creation and now. So a
+// node whose clock is wrong neither holds up a rollout or a Job, nor makes a pod available at once.
 func boundTimes(p *Pod, now time.Time) *Pod {
 	bound := func(t time.Time) time.Time {
 		if t.IsZero() {
@@ -443,7 +454,13 @@ func (m *managedSet) ownsPod(p *Pod) bool {
 // gatherInput also returns the keys of readings that have expired.
 func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in Input, expired []string, err error) {
 	in = Input{
-		Key: splitSetKey(m.key), Owner: m.owner, Created: m.row.Create, Set: m.set, Now: time.Now().UTC(), Status: m.status, History: m.history,
+		Key:     splitSetKey(m.key),
+		Owner:   m.owner,
+		Created: m.row.Create,
+		Set:     m.set,
+		Now:     time.Now().UTC(),
+		Status:  m.status,
+		History: m.history,
 	}
 	if err := c.loadHistory(ctx, m); err != nil {
 		return in, nil, err
@@ -465,7 +482,8 @@ func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in In
 	if m.stored.Observed != m.row.Mod || !hasNewestTemplate(m.stored, m.planner.hash) {
 		room -= len(m.validRow) + len(m.set.Manifest) + m.podBytes // the revision
 	}
-	in.Limit = min(max(room/(m.podBytes+perPodOverhead*(1+len(m.set.Claims))), 1), max(maxPodsPerWrite/(1+len(m.set.Claims)), 1))
+	in.Limit = min(max(room/(m.podBytes+perPodOverhead*(1+len(m.set.Claims))), 1),
+		max(maxPodsPerWrite/(1+len(m.set.Claims)), 1))
 	if m.set.effectiveKind() == Deployment {
 		in.Leaving, err = c.listLeavingPods(ctx, m)
 		if err != nil {
@@ -488,7 +506,8 @@ func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in In
 func (c *ownerController) loadHistory(ctx context.Context, m *managedSet) error {
 	for _, t := range m.status.Templates {
 		_, loaded := m.history[t.Hash]
-		switch inUse := t.Replicas > 0 || t.Hash == m.status.Memory.Settled || m.planner.pods.templates[t.Hash] != nil; {
+		switch inUse := t.Replicas > 0 || t.Hash == m.status.Memory.Settled ||
+			m.planner.pods.templates[t.Hash] != nil; {
 		case !inUse:
 			delete(m.history, t.Hash)
 		case !loaded && t.Hash != m.planner.hash:

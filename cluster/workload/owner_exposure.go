@@ -17,7 +17,8 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// LabelDerived is "true" on the services and routes that an [Owner] has made of a row. It deletes those that the row no longer asks for.
+// LabelDerived is "true" on the services and routes that an [Owner] has made of a row. It deletes those that the row no
+// longer asks for.
 const LabelDerived = "clusterparts.github.io/derived"
 
 const (
@@ -35,13 +36,18 @@ type exposure struct {
 func newExposure(setKey string, services []clusterparts.Service, routes []Route) (*exposure, error) {
 	v, set := newValidator("Row", setKey), scheduler.ParseRef(setKey)
 	if len(services) > maxExposures || len(routes) > maxExposures {
-		v.Addf("", "has %d services and %d routes; may have at most %d of each", len(services), len(routes), maxExposures)
+		v.Addf("", "has %d services and %d routes; may have at most %d of each",
+			len(services), len(routes), maxExposures)
 		return nil, v.Err()
 	}
 	taken := map[[2]string]bool{}
-	fillIn := func(field string, i int, namespace, name *string, labels *clusterparts.Labels, owner string) (path string) {
+	fillIn := func(
+		field string, i int, namespace, name *string, labels *clusterparts.Labels, owner string,
+	) (path string) {
 		path = fmt.Sprintf("%s[%d].", field, i)
-		*namespace, *name, *labels = cmp.Or(*namespace, set.Namespace), cmp.Or(*name, set.Name), withEntry(*labels, LabelDerived, "true")
+		*namespace = cmp.Or(*namespace, set.Namespace)
+		*name = cmp.Or(*name, set.Name)
+		*labels = withEntry(*labels, LabelDerived, "true")
 		if *namespace != set.Namespace {
 			v.Addf(path+"namespace", "is %.70q; must be that of the set, %s", *namespace, set.Namespace)
 		}
@@ -83,25 +89,34 @@ type ownedService struct {
 func (s ownedService) asDependent() dependent { return s.dependent }
 
 func newOwnedServices(store *raftstore.Store) *table.Table[ownedService] {
-	t := table.New(store, servicePrefix, table.Index[ownedService]{Name: ByOwner, Keys: func(s ownedService) []string { return listUnlessEmpty(s.owner) }})
+	t := table.New(store, servicePrefix, table.Index[ownedService]{
+		Name: ByOwner,
+		Keys: func(s ownedService) []string { return listUnlessEmpty(s.owner) },
+	})
 	t.Codec.Decode = func(data []byte, s *ownedService) error {
 		var row struct {
 			Metadata struct{ Labels, Annotations map[string]string }
 		}
 		err := json.Unmarshal(data, &row)
-		s.owner, s.derived = row.Metadata.Annotations[clusterparts.AnnotationOwner], row.Metadata.Labels[LabelDerived] == "true"
-		s.created, _ = strconv.ParseUint(row.Metadata.Annotations[clusterparts.AnnotationOwnerCreated], 10, 64) // it is optional
+		s.owner = row.Metadata.Annotations[clusterparts.AnnotationOwner]
+		s.derived = row.Metadata.Labels[LabelDerived] == "true"
+		// It is optional.
+		s.created, _ = strconv.ParseUint(row.Metadata.Annotations[clusterparts.AnnotationOwnerCreated], 10, 64)
 		return err
 	}
 	return t
 }
 
 func (c *ownerController) watchServices(ctx context.Context, due func(string)) error {
-	return table.Mapped(c.services.Watch, func(_ string, s ownedService) []string { return c.rowsOf(s.owner) })(ctx, c.doubtExposure(due))
+	return table.Mapped(c.services.Watch, func(_ string, s ownedService) []string {
+		return c.rowsOf(s.owner)
+	})(ctx, c.doubtExposure(due))
 }
 
 func (c *ownerController) watchRoutes(ctx context.Context, due func(string)) error {
-	return table.Mapped(c.routes.Watch, func(_ string, r Route) []string { return c.rowsOf(r.Owner) })(ctx, c.doubtExposure(due))
+	return table.Mapped(c.routes.Watch, func(_ string, r Route) []string {
+		return c.rowsOf(r.Owner)
+	})(ctx, c.doubtExposure(due))
 }
 
 func (c *ownerController) doubtExposure(due func(string)) func(string) {
@@ -115,8 +130,8 @@ func (c *ownerController) doubtExposure(due func(string)) func(string) {
 	}
 }
 
-// exposeSet makes the services and routes of a row what it asks for. Each has a transaction of its own, so one that is refused holds
-// up neither the others nor the pods.
+// exposeSet makes the services and routes of a row what it asks for. Each has a transaction of its own, so one that is
+// refused holds up neither the others nor the pods.
 func (c *ownerController) exposeSet(ctx context.Context, m *managedSet) error {
 	c.mu.Lock()
 	if m.exposureLost {
@@ -155,12 +170,15 @@ func (c *ownerController) exposeSet(ctx context.Context, m *managedSet) error {
 func (c *ownerController) listExposureWrites(m *managedSet) (writes []func(*raftstore.Tx) error) {
 	wanted := cmp.Or(m.set.exposure, &exposure{})
 	for _, row := range c.routes.By(ByOwner, m.owner) {
-		if row.Value.Labels[LabelDerived] == "true" && !slices.ContainsFunc(wanted.routes, func(r Route) bool { return r.Key() == row.Key }) {
+		if row.Value.Labels[LabelDerived] == "true" && !slices.ContainsFunc(wanted.routes, func(r Route) bool {
+			return r.Key() == row.Key
+		}) {
 			writes = append(writes, deleteIfUnchanged(routePrefix, row.Key, row.Revision, c.Routes.DeleteTx))
 		}
 	}
 	for _, row := range c.services.By(ByOwner, m.owner) {
-		if c.Services != nil && row.Value.derived && !slices.ContainsFunc(wanted.services, func(s clusterparts.Service) bool { return s.Key() == row.Key }) {
+		if c.Services != nil && row.Value.derived &&
+			!slices.ContainsFunc(wanted.services, func(s clusterparts.Service) bool { return s.Key() == row.Key }) {
 			writes = append(writes, deleteIfUnchanged(servicePrefix, row.Key, row.Revision, c.Services.DeleteTx))
 		}
 	}
@@ -170,7 +188,9 @@ func (c *ownerController) listExposureWrites(m *managedSet) (writes []func(*raft
 			if c.Services == nil {
 				return errors.New("its services need workload.Config.Services")
 			}
-			return putOwnedTx(tx, c.Services, "service", s.Key(), s, func(s clusterparts.Service) string { return s.Owner })
+			return putOwnedTx(tx, c.Services, "service", s.Key(), s, func(s clusterparts.Service) string {
+				return s.Owner
+			})
 		})
 	}
 	for _, r := range wanted.routes {
@@ -183,7 +203,9 @@ func (c *ownerController) listExposureWrites(m *managedSet) (writes []func(*raft
 }
 
 // deleteIfUnchanged leaves a row that has changed, since that queues its owner again.
-func deleteIfUnchanged(prefix, key string, seen raftstore.Revision, deleteTx func(*raftstore.Tx, string) error) func(*raftstore.Tx) error {
+func deleteIfUnchanged(
+	prefix, key string, seen raftstore.Revision, deleteTx func(*raftstore.Tx, string) error,
+) func(*raftstore.Tx) error {
 	return func(tx *raftstore.Tx) error {
 		if kv, err := tx.Get(prefix + key); err != nil || kv.Mod != seen {
 			return ignoreNotFound(err)
@@ -195,8 +217,8 @@ func deleteIfUnchanged(prefix, key string, seen raftstore.Revision, deleteTx fun
 // errUnchanged ends a transaction that would write what is stored.
 var errUnchanged = errors.New("workload: the row is as wanted")
 
-// putOwnedTx takes over the row of an earlier owner with the same key. It compares the rows as they are read, with their defaults and
-// addresses. Errors: errUnchanged, and those of the table.
+// putOwnedTx takes over the row of an earlier owner with the same key. It compares the rows as they are read, with
+// their defaults and addresses. Errors: errUnchanged, and those of the table.
 func putOwnedTx[T any](tx *raftstore.Tx, t *table.Table[T], kind, key string, wanted T, ownerOf func(T) string) error {
 	before, err := t.GetTx(tx, key)
 	if err == nil && ownerOf(before.Value) != ownerOf(wanted) {
@@ -212,7 +234,8 @@ func putOwnedTx[T any](tx *raftstore.Tx, t *table.Table[T], kind, key string, wa
 	return err
 }
 
-// explainExposure keeps a set from being Complete while it lacks a service or a route. A Job's state is about its work alone.
+// explainExposure keeps a set from being Complete while it lacks a service or a route. A Job's state is about its work
+// alone.
 func (m *managedSet) explainExposure(changes *Changes) {
 	if m.unexposed == "" {
 		return

@@ -26,7 +26,8 @@ func (t *ownedRows) runNow(ctx context.Context, key string) (job string, err err
 		}
 		for _, running := range listConflictingJobsTx(tx, row, key, &set) {
 			if set.Concurrency == Forbid {
-				return fmt.Errorf("workload: %s forbids a second job beside %s: %w", key, running, raftstore.ErrConflict)
+				return fmt.Errorf("workload: %s forbids a second job beside %s: %w",
+					key, running, raftstore.ErrConflict)
 			}
 			tx.Delete(setPrefix + running)
 		}
@@ -69,7 +70,8 @@ func (t *ownedRows) cancelJob(ctx context.Context, key string) error {
 	return err
 }
 
-// rowsToPlanFor returns the rows that a status concerns: its autoscaler, the CronJob of a job, and a Job that is cancelled.
+// rowsToPlanFor returns the rows that a status concerns: its autoscaler, the CronJob of a job, and a Job that is
+// cancelled.
 func (c *ownerController) rowsToPlanFor(owner string, s Status) []string {
 	if s.Memory.Autoscaler != "" {
 		return append(c.rowsOf(s.Owner), c.rowsOf(manifestPrefix+s.Memory.Autoscaler)...)
@@ -113,7 +115,8 @@ func listConflictingJobsTx(tx *raftstore.Tx, row raftstore.KV, key string, set *
 	return keys
 }
 
-// createJobTx does nothing if the key is taken. The job is not admitted again: its CronJob was, perhaps under earlier rules.
+// createJobTx does nothing if the key is taken. The job is not admitted again: its CronJob was, perhaps under earlier
+// rules.
 func createJobTx(tx *raftstore.Tx, key string, job Set) (created bool, err error) {
 	if _, err := tx.Get(setPrefix + key); err == nil || ignoreNotFound(err) != nil {
 		return false, err

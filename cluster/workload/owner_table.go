@@ -11,15 +11,16 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// Table is the table of an [Owner]'s rows, with what its controller knows of them. Put and Update refuse a row that gives no valid
-// [Set], one of another Kind than the stored row, another template for a Job, or other claims for a StatefulSet. All methods work
-// on every node.
+// Table is the table of an [Owner]'s rows, with what its controller knows of them. Put and Update refuse a row that
+// gives no valid [Set], one of another Kind than the stored row, another template for a Job, or other claims for a
+// StatefulSet. All methods work on every node.
 type Table[T any] struct {
 	*table.Table[T]
 	owned *ownedRows
 }
 
-// ownedRows does the work of a Table without a type parameter, since each importer compiles the generic code that it can reach.
+// ownedRows does the work of a Table without a type parameter, since each importer compiles the generic code that it
+// can reach.
 type ownedRows struct {
 	store       table.Store
 	prefix      string
@@ -27,8 +28,8 @@ type ownedRows struct {
 	rollBackRow func(ctx context.Context, key string, history []Revision, number int) (raftstore.Revision, error)
 }
 
-// Status returns how a row's set stands. Until the controller has seen the row, the State is Progressing and Observed is 0.
-// Errors: raftstore.ErrNotFound if the row does not exist, and those of the store.
+// Status returns how a row's set stands. Until the controller has seen the row, the State is Progressing and Observed
+// is 0. Errors: raftstore.ErrNotFound if the row does not exist, and those of the store.
 //
 //go:noinline
 func (t *Table[T]) Status(ctx context.Context, key string) (Status, error) {
@@ -36,19 +37,19 @@ func (t *Table[T]) Status(ctx context.Context, key string) (Status, error) {
 	return s, err
 }
 
-// Wait waits until the row, as it is now or later, is Complete: rolled out and available or, for a Job, done. It waits through
-// a pause.
+// Wait waits until the row, as it is now or later, is Complete: rolled out and available or, for a Job, done. It waits
+// through a pause.
 //
-// Errors: a *StateError if the set is Stalled, JobFailed or Invalid; raftstore.ErrNotFound if the row does not exist or is
-// deleted meanwhile; ctx's error, with what the set waits for; those of the store. The status is the last one seen.
+// Errors: a *StateError if the set is Stalled, JobFailed or Invalid; raftstore.ErrNotFound if the row does not exist or
+// is deleted meanwhile; ctx's error, with what the set waits for; those of the store. The status is the last one seen.
 //
 //go:noinline
 func (t *Table[T]) Wait(ctx context.Context, key string) (Status, error) {
 	return t.owned.awaitComplete(ctx, key)
 }
 
-// Pods returns the pods of a row, sorted by key. It reads all pods of the row's namespace whose names begin like the row's. A
-// CronJob has none: its jobs are rows of Tables.Sets, with its name and the scheduled time.
+// Pods returns the pods of a row, sorted by key. It reads all pods of the row's namespace whose names begin like the
+// row's. A CronJob has none: its jobs are rows of Tables.Sets, with its name and the scheduled time.
 //
 //go:noinline
 func (t *Table[T]) Pods(ctx context.Context, key string) ([]Pod, error) {
@@ -62,8 +63,8 @@ func (t *Table[T]) History(ctx context.Context, key string) (all []Revision, err
 	return t.owned.readHistory(ctx, key)
 }
 
-// Rollback gives a row the template of the revision with that number again, or with 0 that of the one before its current
-// template. Pods that still have it stay. For sets and manifests only the template changes; see Owner.Rollback.
+// Rollback gives a row the template of the revision with that number again, or with 0 that of the one before its
+// current template. Pods that still have it stay. For sets and manifests only the template changes; see Owner.Rollback.
 //
 // Errors: raftstore.ErrNotFound if the row or the revision does not exist, and those of Update.
 //
@@ -72,22 +73,25 @@ func (t *Table[T]) Rollback(ctx context.Context, key string, number int) (raftst
 	return t.owned.rollBack(ctx, key, number)
 }
 
-// RunNow starts a job of a CronJob at once, also during a pause, and returns the job's key in [Tables.Sets]. The job is like a
-// scheduled one: it obeys Concurrency, and counts for KeepSucceeded and KeepFailed. The schedule goes on unchanged.
+// RunNow starts a job of a CronJob at once, also during a pause, and returns the job's key in [Tables.Sets]. The job is
+// like a scheduled one: it obeys Concurrency, and counts for KeepSucceeded and KeepFailed. The schedule goes on
+// unchanged.
 //
-// Errors: raftstore.ErrNotFound if the row does not exist; *clusterparts.FieldError if it is no valid CronJob; raftstore.ErrConflict
-// if Concurrency is Forbid and a job runs; those of the store.
+// Errors: raftstore.ErrNotFound if the row does not exist; *clusterparts.FieldError if it is no valid CronJob;
+// raftstore.ErrConflict if Concurrency is Forbid and a job runs; those of the store.
 //
 //go:noinline
 func (t *Table[T]) RunNow(ctx context.Context, key string) (job string, err error) {
 	return t.owned.runNow(ctx, key)
 }
 
-// Cancel ends a Job for good, and keeps its row, its status, and its pods with their logs. The pods are stopped in good order, and
-// stay as Failed; those that have not begun are removed. It returns at once: [Table.Wait] then returns a *StateError with JobFailed
-// and Status.Cancelled. A Job that has ended or is failing stays as it is. A CronJob's jobs are rows of [Tables.Sets].
+// Cancel ends a Job for good, and keeps its row, its status, and its pods with their logs. The pods are stopped in good
+// order, and stay as Failed; those that have not begun are removed. It returns at once: [Table.Wait] then returns a
+// *StateError with JobFailed and Status.Cancelled. A Job that has ended or is failing stays as it is. A CronJob's jobs
+// are rows of [Tables.Sets].
 //
-// Errors: raftstore.ErrNotFound if the row does not exist; *clusterparts.FieldError if it is no valid Job; those of the store.
+// Errors: raftstore.ErrNotFound if the row does not exist; *clusterparts.FieldError if it is no valid Job; those of the
+// store.
 //
 //go:noinline
 func (t *Table[T]) Cancel(ctx context.Context, key string) error { return t.owned.cancelJob(ctx, key) }
@@ -125,7 +129,8 @@ func (t *ownedRows) awaitComplete(ctx context.Context, key string) (Status, erro
 		return s, nil
 	}
 	statusKey := statusPrefix + kv.Key
-	for ev, err := range t.store.Watch(ctx, raftstore.Range{From: statusKey, To: statusKey + "\x00"}, raftstore.Local()) {
+	for ev, err := range t.store.Watch(ctx, raftstore.Range{From: statusKey, To: statusKey + "\x00"},
+		raftstore.Local()) {
 		switch {
 		case err != nil:
 			return s, fmt.Errorf("workload: waiting for %s (%s): %w", kv.Key, s.describeProgress(), err)
@@ -154,7 +159,8 @@ func (s Status) describeProgress() string {
 	if s.Observed == 0 {
 		return "no controller has seen it"
 	}
-	text := fmt.Sprintf("%s: %d wanted, %d updated, %d available, %d succeeded", s.State, s.Replicas, s.Updated, s.Available, s.Succeeded)
+	text := fmt.Sprintf("%s: %d wanted, %d updated, %d available, %d succeeded",
+		s.State, s.Replicas, s.Updated, s.Available, s.Succeeded)
 	if s.Message != "" {
 		text += "; " + s.Message
 	}

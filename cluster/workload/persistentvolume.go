@@ -14,9 +14,9 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// PersistentVolume is storage that a [Claim] can be bound to. An operator puts one for storage that exists, and the cluster makes one
-// for each claim of a [StorageClass], unless that gets a plain directory. Set one of Path, Driver and Other. These, Handle, Node and
-// Nodes can change only while the volume is Available.
+// PersistentVolume is storage that a [Claim] can be bound to. An operator puts one for storage that exists, and the
+// cluster makes one for each claim of a [StorageClass], unless that gets a plain directory. Set one of Path, Driver and
+// Other. These, Handle, Node and Nodes can change only while the volume is Available.
 type PersistentVolume struct {
 	Name   string              `json:"name,omitempty"`   // default: the row's key
 	Labels clusterparts.Labels `json:"labels,omitempty"` // for Claim.Selector
@@ -24,10 +24,11 @@ type PersistentVolume struct {
 	Size   int64               `json:"size"`             // bytes; required
 	Modes  AccessModes         `json:"modes,omitempty"`  // default: ReadWriteOnce
 
-	// Claim, as namespace/name, reserves the volume. Changing it makes a Released volume Available; a new claim with the name of its
-	// last one gets it back by naming it. Default: any claim may get it.
+	// Claim, as namespace/name, reserves the volume. Changing it makes a Released volume Available; a new claim with
+	// the name of its last one gets it back by naming it. Default: any claim may get it.
 	Claim string `json:"claim,omitempty"`
-	// DeleteWithClaim has the Driver delete the data, and then the row, when the claim is deleted. Default: the volume is Released.
+	// DeleteWithClaim has the Driver delete the data, and then the row, when the claim is deleted. Default: the volume
+	// is Released.
 	DeleteWithClaim bool `json:"deleteWithClaim,omitempty"`
 
 	// Node is the only node that reaches the volume. Of Nodes, one term must match. Default: all nodes reach it.
@@ -37,19 +38,19 @@ type PersistentVolume struct {
 	// Path is an absolute path on the pod's machine, and PathType is as Volume.HostPathType.
 	Path     string `json:"path,omitempty"`
 	PathType string `json:"pathType,omitempty"`
-	// Local gives the files at Path to the volume's pods, as Kubernetes' local volumes do: Security.FSGroup applies to them.
-	// Default: their owners and modes stay, as with hostPath.
+	// Local gives the files at Path to the volume's pods, as Kubernetes' local volumes do: Security.FSGroup applies to
+	// them. Default: their owners and modes stay, as with hostPath.
 	Local bool `json:"local,omitempty"`
-	// Driver is [DirectoryDriver] or [LoopDriver], which need Node, or the name of a CSI driver. Handle is its name for the volume,
-	// which no other row may have. It is required, but empty while a CSI driver has yet to make the volume; Attributes are the
-	// class's Parameters until then.
+	// Driver is [DirectoryDriver] or [LoopDriver], which need Node, or the name of a CSI driver. Handle is its name for
+	// the volume, which no other row may have. It is required, but empty while a CSI driver has yet to make the volume;
+	// Attributes are the class's Parameters until then.
 	Driver string `json:"driver,omitempty"`
 	Handle string `json:"handle,omitempty"`
 	// Other is a kind of volume that nothing here provides, such as "nfs". A pod that uses it does not start.
 	Other string `json:"other,omitempty"`
 
-	// These are for a CSI driver. Secrets has namespace/name by use: provisioner, controller-publish, controller-expand, node-stage,
-	// node-publish or node-expand.
+	// These are for a CSI driver. Secrets has namespace/name by use: provisioner, controller-publish,
+	// controller-expand, node-stage, node-publish or node-expand.
 	Attributes   map[string]string `json:"attributes,omitempty"`
 	FSType       string            `json:"fsType,omitempty"`
 	MountOptions []string          `json:"mountOptions,omitempty"`
@@ -77,8 +78,8 @@ type VolumeStatus struct {
 	Claim   string      `json:"claim,omitempty"`   // namespace/name of the one that it is or was bound to
 	Modes   AccessModes `json:"modes,omitempty"`   // those of that claim
 	Message string      `json:"message,omitempty"` // why its driver has not made, attached, grown or deleted it
-	// Size is what it has, in bytes: 0 until it is made, and less than PersistentVolume.Size while it grows. DeviceSize is larger while
-	// a CSI driver has grown the device, but not yet the file system.
+	// Size is what it has, in bytes: 0 until it is made, and less than PersistentVolume.Size while it grows. DeviceSize
+	// is larger while a CSI driver has grown the device, but not yet the file system.
 	Size       int64 `json:"size,omitempty"`
 	DeviceSize int64 `json:"deviceSize,omitempty"`
 	// Removed means that Delete was called. The row goes when it has no claim and no attachment.
@@ -86,18 +87,20 @@ type VolumeStatus struct {
 	Attachments []VolumeAttachment `json:"attachments,omitempty"` // of a CSI volume
 }
 
-// VolumeAttachment is a node's right to use a CSI volume. It is stored before the driver is asked, and goes after the driver has
-// taken the volume back.
+// VolumeAttachment is a node's right to use a CSI volume. It is stored before the driver is asked, and goes after the
+// driver has taken the volume back.
 type VolumeAttachment struct {
 	Node  string             `json:"node"`
 	Since raftstore.Revision `json:"since"` // tells it from the node's earlier ones
-	// NodeID is the driver's name for the node. The node sets it to ask for the volume, and has InUse set while it may have it mounted.
+	// NodeID is the driver's name for the node. The node sets it to ask for the volume, and has InUse set while it may
+	// have it mounted.
 	NodeID string `json:"nodeID,omitempty"`
 	InUse  bool   `json:"inUse,omitempty"`
 	// Attached means that the node may mount the volume, and Context is what the driver needs for that.
 	Attached bool              `json:"attached,omitempty"`
 	Context  map[string]string `json:"context,omitempty"`
-	// Revocable means that the volume can be taken from a node that is lost: the driver can end its access, or it has had none yet.
+	// Revocable means that the volume can be taken from a node that is lost: the driver can end its access, or it has
+	// had none yet.
 	Revocable bool `json:"revocable,omitempty"`
 	Detaching bool `json:"detaching,omitempty"`
 }
@@ -123,7 +126,15 @@ func (v PersistentVolume) IsExclusive() bool {
 
 // ForScheduler returns the volume as package scheduler sees it. An exclusive one is reached only where it is attached.
 func (v PersistentVolume) ForScheduler() scheduler.Volume {
-	out := scheduler.Volume{Name: v.Name, Labels: v.Labels, Class: v.Class, Capacity: v.Size, Modes: v.Modes.offered().Names(), Nodes: v.Nodes, Claim: v.Claim}
+	out := scheduler.Volume{
+		Name:     v.Name,
+		Labels:   v.Labels,
+		Class:    v.Class,
+		Capacity: v.Size,
+		Modes:    v.Modes.offered().Names(),
+		Nodes:    v.Nodes,
+		Claim:    v.Claim,
+	}
 	if v.Status.Phase != VolumeAvailable {
 		out.Claim = v.Status.Claim
 	}
@@ -140,7 +151,11 @@ func (v PersistentVolume) ForScheduler() scheduler.Volume {
 }
 
 func onNode(name string) clusterparts.Requirement {
-	return clusterparts.Requirement{Key: clusterparts.LabelHostname, Operator: clusterparts.OpIn, Values: []string{name}}
+	return clusterparts.Requirement{
+		Key:      clusterparts.LabelHostname,
+		Operator: clusterparts.OpIn,
+		Values:   []string{name},
+	}
 }
 
 // LabelCSIDriver, followed by a driver's name, is a label of the nodes that have that driver.
@@ -160,7 +175,9 @@ func narrowTerms(terms []scheduler.NodeTerm, r clusterparts.Requirement) (out []
 	return out
 }
 
-var secretUses = []string{"provisioner", "controller-publish", "controller-expand", "node-stage", "node-publish", "node-expand"}
+var secretUses = []string{
+	"provisioner", "controller-publish", "controller-expand", "node-stage", "node-publish", "node-expand",
+}
 
 const maxStorageRowBytes = 64 << 10
 
@@ -208,7 +225,8 @@ func (v *validator) checkVolumeSource(pv PersistentVolume) {
 			v.Add("node", "is required with this driver")
 		}
 	}
-	checkOneOf(v, "pathType", pv.PathType, "DirectoryOrCreate", "Directory", "FileOrCreate", "File", "Socket", "CharDevice", "BlockDevice")
+	checkOneOf(v, "pathType", pv.PathType, "DirectoryOrCreate", "Directory", "FileOrCreate", "File", "Socket",
+		"CharDevice", "BlockDevice")
 	if !pv.IsCSI() && (len(pv.Attributes)+len(pv.MountOptions)+len(pv.Secrets) > 0 || pv.FSType != "" || pv.ReadOnly) {
 		v.Add("", "may have attributes, fsType, mountOptions, readOnly and secrets only with a CSI driver")
 	}
@@ -226,7 +244,8 @@ func checkDriverName(name string) string {
 }
 
 func (v *validator) checkObjectKey(path, key string) {
-	if namespace, name, _ := strings.Cut(key, "/"); manifest.DNSLabel(namespace) != "" || manifest.DNSSubdomain(name) != "" {
+	namespace, name, _ := strings.Cut(key, "/")
+	if manifest.DNSLabel(namespace) != "" || manifest.DNSSubdomain(name) != "" {
 		v.Addf(path, "is %.80q; must be namespace/name", key)
 	}
 }

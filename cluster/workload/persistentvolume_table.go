@@ -25,8 +25,8 @@ import (
 // maxVolumeSize leaves room for rounding up.
 const maxVolumeSize = 1 << 60
 
-// PersistentVolumes is the table of persistent volumes, by name. Its methods are those of a table.Table. A volume that is Deleting
-// refuses Put and Update with raftstore.ErrConflict.
+// PersistentVolumes is the table of persistent volumes, by name. Its methods are those of a table.Table. A volume that
+// is Deleting refuses Put and Update with raftstore.ErrConflict.
 //
 // Report, Attach and Release are for drivers. These and Delete allow only the option raftstore.If.
 type PersistentVolumes struct {
@@ -61,7 +61,9 @@ func (*PersistentVolumes) Prefix() string { return volumePrefix }
 // Get returns a volume.
 //
 //go:noinline
-func (t *PersistentVolumes) Get(ctx context.Context, name string, opts ...raftstore.ReadOption) (table.Row[PersistentVolume], error) {
+func (t *PersistentVolumes) Get(
+	ctx context.Context, name string, opts ...raftstore.ReadOption,
+) (table.Row[PersistentVolume], error) {
 	return checkedVolumes(t).Get(ctx, name, opts...)
 }
 
@@ -75,7 +77,9 @@ func (t *PersistentVolumes) GetTx(tx *raftstore.Tx, name string) (table.Row[Pers
 // All yields the volumes, sorted by name.
 //
 //go:noinline
-func (t *PersistentVolumes) All(ctx context.Context, opts ...raftstore.ReadOption) iter.Seq2[table.Row[PersistentVolume], error] {
+func (t *PersistentVolumes) All(
+	ctx context.Context, opts ...raftstore.ReadOption,
+) iter.Seq2[table.Row[PersistentVolume], error] {
 	return checkedVolumes(t).All(ctx, opts...)
 }
 
@@ -89,21 +93,27 @@ func (t *PersistentVolumes) Watch(ctx context.Context) iter.Seq2[clusterparts.Ev
 // Put adds or replaces a volume.
 //
 //go:noinline
-func (t *PersistentVolumes) Put(ctx context.Context, name string, v PersistentVolume, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+func (t *PersistentVolumes) Put(
+	ctx context.Context, name string, v PersistentVolume, opts ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	return checkedVolumes(t).Put(ctx, name, v, opts...)
 }
 
 // PutTx is Put in a transaction.
 //
 //go:noinline
-func (t *PersistentVolumes) PutTx(tx *raftstore.Tx, name string, v PersistentVolume, opts ...raftstore.WriteOption) error {
+func (t *PersistentVolumes) PutTx(
+	tx *raftstore.Tx, name string, v PersistentVolume, opts ...raftstore.WriteOption,
+) error {
 	return checkedVolumes(t).PutTx(tx, name, v, opts...)
 }
 
 // Update changes a volume. change may run several times.
 //
 //go:noinline
-func (t *PersistentVolumes) Update(ctx context.Context, name string, change func(*PersistentVolume) error, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+func (t *PersistentVolumes) Update(
+	ctx context.Context, name string, change func(*PersistentVolume) error, opts ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	return checkedVolumes(t).Update(ctx, name, change, opts...)
 }
 
@@ -125,9 +135,11 @@ func admitVolume(tx *raftstore.Tx, key string, old, v *PersistentVolume) error {
 	switch {
 	case v.Status.Phase == VolumeDeleting:
 		return fmt.Errorf("workload: volume %s is being deleted: %w", key, raftstore.ErrConflict)
-	case v.Path != old.Path || v.Driver != old.Driver || v.Handle != old.Handle || v.Other != old.Other || v.Node != old.Node ||
+	case v.Path != old.Path || v.Driver != old.Driver || v.Handle != old.Handle || v.Other != old.Other ||
+		v.Node != old.Node ||
 		len(v.Nodes)+len(old.Nodes) > 0 && !reflect.DeepEqual(v.Nodes, old.Nodes):
-		return fieldError("PersistentVolume", key, "", "is "+string(v.Status.Phase)+"; its path, driver, handle, other, node and nodes cannot change")
+		return fieldError("PersistentVolume", key,
+			"", "is "+string(v.Status.Phase)+"; its path, driver, handle, other, node and nodes cannot change")
 	case v.Driver == "":
 		v.Status.Size = v.Size
 	default: // its claim may have grown since the manifest was written
@@ -148,8 +160,8 @@ func admitVolume(tx *raftstore.Tx, key string, old, v *PersistentVolume) error {
 	return nil
 }
 
-// checkHandleTx refuses a second row for the same storage. Each would be attached as if it were the only one, and deleted with the
-// other's data.
+// checkHandleTx refuses a second row for the same storage. Each would be attached as if it were the only one, and
+// deleted with the other's data.
 func checkHandleTx(tx *raftstore.Tx, v *PersistentVolume) error {
 	if v.Driver == "" {
 		return nil
@@ -158,9 +170,11 @@ func checkHandleTx(tx *raftstore.Tx, v *PersistentVolume) error {
 		return fieldError("PersistentVolume", v.Name, "handle", "is required")
 	}
 	for _, other := range readAllTx[PersistentVolume](tx, volumePrefix) {
-		sharesNames := v.IsCSI() && other.Driver == v.Driver || isBuiltIn(v.Driver) && isBuiltIn(other.Driver) && other.Node == v.Node
+		sharesNames := v.IsCSI() && other.Driver == v.Driver ||
+			isBuiltIn(v.Driver) && isBuiltIn(other.Driver) && other.Node == v.Node
 		if sharesNames && other.Handle == v.Handle && other.Name != v.Name {
-			return fieldError("PersistentVolume", v.Name, "handle", "is that of the volume "+other.Name+"; must be unique")
+			return fieldError("PersistentVolume", v.Name,
+				"handle", "is that of the volume "+other.Name+"; must be unique")
 		}
 	}
 	return nil
@@ -174,9 +188,11 @@ func (v *PersistentVolume) release() {
 	}
 }
 
-// Delete removes a volume's row, and leaves its data. The row of one that is Bound or attached stays until it no longer is, and
-// DeleteWithClaim still applies to it; a Put calls that off. A missing volume is no error.
-func (t *PersistentVolumes) Delete(ctx context.Context, name string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+// Delete removes a volume's row, and leaves its data. The row of one that is Bound or attached stays until it no longer
+// is, and DeleteWithClaim still applies to it; a Put calls that off. A missing volume is no error.
+func (t *PersistentVolumes) Delete(
+	ctx context.Context, name string, opts ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.DeleteTx(tx, name) }, opts...)
 }
 
@@ -194,16 +210,21 @@ func (t *PersistentVolumes) removeRowTx(tx *raftstore.Tx, name string) error {
 	return volumeRows(t).DeleteTx(tx, name)
 }
 
-// Report changes a volume as its driver sees fit, without the checks of Update. change may run several times, and a row that it leaves as
-// it is is not written. Errors: those of change and of the store, with raftstore.ErrNotFound.
+// Report changes a volume as its driver sees fit, without the checks of Update. change may run several times, and a row
+// that it leaves as it is is not written. Errors: those of change and of the store, with raftstore.ErrNotFound.
 //
 //go:noinline
-func (t *PersistentVolumes) Report(ctx context.Context, name string, change func(*PersistentVolume) error, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
-	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return volumeRows(t).UpdateTx(tx, name, change) }, opts...)
+func (t *PersistentVolumes) Report(
+	ctx context.Context, name string, change func(*PersistentVolume) error, opts ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
+	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return volumeRows(t).UpdateTx(tx, name, change) },
+		opts...)
 }
 
 // Release removes the row of a volume that is Deleting. Its driver calls it when the data is gone.
-func (t *PersistentVolumes) Release(ctx context.Context, name string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+func (t *PersistentVolumes) Release(
+	ctx context.Context, name string, opts ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		if row, err := volumeRows(t).GetTx(tx, name); err != nil || row.Value.Status.Phase != VolumeDeleting {
 			return ignoreNotFound(err)
@@ -212,9 +233,12 @@ func (t *PersistentVolumes) Release(ctx context.Context, name string, opts ...ra
 	}, opts...)
 }
 
-// Attach asks for a CSI volume on behalf of a node, whose name for the driver is nodeID, and marks the attachment InUse. It fails if the
-// volume is not Bound, is being detached from that node, or is exclusive and attached to another.
-func (t *PersistentVolumes) Attach(ctx context.Context, name, node, nodeID string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+// Attach asks for a CSI volume on behalf of a node, whose name for the driver is nodeID, and marks the attachment
+// InUse. It fails if the volume is not Bound, is being detached from that node, or is exclusive and attached to
+// another.
+func (t *PersistentVolumes) Attach(
+	ctx context.Context, name, node, nodeID string, opts ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		return volumeRows(t).UpdateTx(tx, name, func(v *PersistentVolume) error {
 			if err := v.reserveFor(node, tx.Revision()); err != nil {
@@ -244,7 +268,8 @@ func (v *PersistentVolume) reserveFor(node string, now raftstore.Revision) error
 	return nil
 }
 
-// placeTx checks that a pod that is being placed on a node reaches a volume, and keeps an exclusive one from the other nodes.
+// placeTx checks that a pod that is being placed on a node reaches a volume, and keeps an exclusive one from the other
+// nodes.
 func (t *PersistentVolumes) placeTx(tx *raftstore.Tx, name, claim, node string) error {
 	row, err := volumeRows(t).GetTx(tx, name)
 	if err != nil {
@@ -288,15 +313,16 @@ func (t *PersistentVolumes) bindTx(tx *raftstore.Tx, c *Claim, node string) erro
 		c.Status = ClaimStatus{Node: node, New: true, Class: cmp.Or(b.class.Name, NoClass)}
 		return nil
 	default:
-		v = b.newVolume("pvc-"+strings.ToLower(rand.Text()), *c, node) // unique also after a restore, since drivers go by it
+		// Unique also after a restore, since drivers go by it.
+		v = b.newVolume("pvc-"+strings.ToLower(rand.Text()), *c, node)
 	}
 	v.Status.Phase, v.Status.Claim, v.Status.Modes = VolumeBound, c.Key(), c.Modes
 	c.Status = ClaimStatus{Volume: v.Name, Class: cmp.Or(v.Class, NoClass)}
 	return volumeRows(t).PutTx(tx, v.Name, v)
 }
 
-// waitingStatusTx returns the status of a claim that is being written and has no volume, so that the scheduler knows its class from the
-// start. Most claims need no look at the volumes.
+// waitingStatusTx returns the status of a claim that is being written and has no volume, so that the scheduler knows
+// its class from the start. Most claims need no look at the volumes.
 func waitingStatusTx(tx *raftstore.Tx, c Claim) ClaimStatus {
 	classes := readAllTx[StorageClass](tx, classPrefix)
 	b := planBinding(c, classes, nil, nil)
@@ -306,7 +332,8 @@ func waitingStatusTx(tx *raftstore.Tx, c Claim) ClaimStatus {
 	return b.waitingStatus()
 }
 
-// resizeTx passes a bound claim's new size on to its volume. A size that the volume has not reached yet can be taken back.
+// resizeTx passes a bound claim's new size on to its volume. A size that the volume has not reached yet can be taken
+// back.
 func (t *PersistentVolumes) resizeTx(tx *raftstore.Tx, old, c *Claim) error {
 	return volumeRows(t).UpdateTx(tx, c.Status.Volume, func(v *PersistentVolume) error {
 		class, _ := findClass(cmp.Or(v.Class, NoClass), readAllTx[StorageClass](tx, classPrefix))
@@ -315,9 +342,11 @@ func (t *PersistentVolumes) resizeTx(tx *raftstore.Tx, old, c *Claim) error {
 		case c.Size < old.Size && c.Size < max(reached, 1):
 			return fieldError("Claim", c.Key(), "size", fmt.Sprintf("is %d; must not shrink", c.Size))
 		case c.Size > maxVolumeSize:
-			return fieldError("Claim", c.Key(), "size", fmt.Sprintf("is %d; must be at most %d", c.Size, int64(maxVolumeSize)))
+			return fieldError("Claim", c.Key(),
+				"size", fmt.Sprintf("is %d; must be at most %d", c.Size, int64(maxVolumeSize)))
 		case c.Size > v.Size && (v.Driver == "" || !class.Expandable):
-			return fieldError("Claim", c.Key(), "size", fmt.Sprintf("is %d; volume %s has %d, and no class that lets it grow", c.Size, v.Name, v.Size))
+			return fieldError("Claim", c.Key(),
+				"size", fmt.Sprintf("is %d; volume %s has %d, and no class that lets it grow", c.Size, v.Name, v.Size))
 		case v.IsCSI() && v.Handle == "": // its driver knows a repeated request by the size too
 			return fmt.Errorf("workload: the volume of claim %s is not made yet: %w", c.Key(), raftstore.ErrConflict)
 		case v.Driver != "":
@@ -353,7 +382,8 @@ func readNodeTx(tx *raftstore.Tx, name string) (row nodeRow, exists bool) {
 	return row, !errors.Is(err, raftstore.ErrNotFound)
 }
 
-// reachesNodeTx reads the node's row only if there are terms, so that other placements do not conflict with its changes.
+// reachesNodeTx reads the node's row only if there are terms, so that other placements do not conflict with its
+// changes.
 func reachesNodeTx(tx *raftstore.Tx, node string) reachesNode {
 	var labels clusterparts.Labels
 	return func(terms []scheduler.NodeTerm) bool {
@@ -364,6 +394,8 @@ func reachesNodeTx(tx *raftstore.Tx, node string) reachesNode {
 			maps.Copy(labels, row.Labels)
 			labels[clusterparts.LabelHostname] = node
 		}
-		return len(terms) == 0 || slices.ContainsFunc(terms, func(t scheduler.NodeTerm) bool { return t.Matches(node, labels) })
+		return len(terms) == 0 || slices.ContainsFunc(terms, func(t scheduler.NodeTerm) bool {
+			return t.Matches(node, labels)
+		})
 	}
 }

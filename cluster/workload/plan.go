@@ -33,8 +33,8 @@ type Input struct {
 	Budgets  []scheduler.Budget  // how many ready pods an update may take away
 	Leaving  []string            // for a Deployment: the names of its pods whose nodes are drained
 
-	// Limit is the most pods to create and delete, so that the changes fit one transaction. Later plans do the rest. Default:
-	// no limit.
+	// Limit is the most pods to create and delete, so that the changes fit one transaction. Later plans do the rest.
+	// Default: no limit.
 	Limit int
 }
 
@@ -49,8 +49,8 @@ type Changes struct {
 	DeleteJobs   []string
 	Expired      bool // the Job's TTL is over: its row is to be deleted
 
-	// Surges means that the Deployment replaces those of Input.Leaving that are ready, each once its successor is available.
-	// Otherwise they are to be evicted.
+	// Surges means that the Deployment replaces those of Input.Leaving that are ready, each once its successor is
+	// available. Otherwise they are to be evicted.
 	Surges bool
 
 	Status Status
@@ -59,11 +59,11 @@ type Changes struct {
 	waitsForBudget bool
 }
 
-// Plan compares a set with its pods, and says what to create and delete. It is pure: it has no clock and no I/O, does not
-// modify its input, and gives the same result for the same input. Plan again after each change of the input.
+// Plan compares a set with its pods, and says what to create and delete. It is pure: it has no clock and no I/O, does
+// not modify its input, and gives the same result for the same input. Plan again after each change of the input.
 //
-// It takes time in proportion to the pods. The controller of an [Owner] keeps them indexed between plans, so its cost is
-// that of the changes. The error joins a *clusterparts.FieldError for each invalid field.
+// It takes time in proportion to the pods. The controller of an [Owner] keeps them indexed between plans, so its cost
+// is that of the changes. The error joins a *clusterparts.FieldError for each invalid field.
 func Plan(in Input) (Changes, error) {
 	if err := validateSet(in.Key, &in.Set); err != nil {
 		return Changes{}, err
@@ -79,7 +79,8 @@ func Plan(in Input) (Changes, error) {
 	return p.planChanges(in, func(pod *Pod) string { return spendBudgets(budgets, pod) }), nil
 }
 
-// spendBudgets takes one disruption from each budget that selects the pod, or returns the key of one that has none left.
+// spendBudgets takes one disruption from each budget that selects the pod, or returns the key of one that has none
+// left.
 func spendBudgets(budgets []scheduler.Budget, pod *Pod) (exhausted string) {
 	var selecting []*scheduler.Budget
 	for i := range budgets {
@@ -208,8 +209,8 @@ func (r *plan) beginStatus() {
 	}
 }
 
-// skipUsedNumbers keeps a manifest's first million pods from getting the name of an earlier one: Kubernetes' clients wait for the name
-// of a deleted pod to go.
+// skipUsedNumbers keeps a manifest's first million pods from getting the name of an earlier one: Kubernetes' clients
+// wait for the name of a deleted pod to go.
 func (r *plan) skipUsedNumbers() {
 	if m := &r.status.Memory; r.set.Manifest != nil && r.set.Kind != StatefulSet {
 		m.Numbered = max(m.Numbered, r.pods.numbers.lastBelow(math.MaxInt)+1)
@@ -255,7 +256,8 @@ func (r *plan) trimTemplates() {
 	surplus := len(all) - 1 - countOrDefault(r.set.History, 10)
 	r.status.Templates = slices.DeleteFunc(all, func(t TemplateStatus) bool {
 		surplus-- // also for one that is in use, or a newer one would go in its place
-		return surplus >= 0 && t.Hash != newest && t.Replicas == 0 && r.pods.templates[t.Hash] == nil && t.Hash != r.status.Memory.Settled
+		return surplus >= 0 && t.Hash != newest && t.Replicas == 0 && r.pods.templates[t.Hash] == nil &&
+			t.Hash != r.status.Memory.Settled
 	})
 }
 

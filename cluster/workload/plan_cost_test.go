@@ -41,7 +41,8 @@ func prepareOneChange(kind Kind, pods int) (step func()) {
 // BenchmarkPlanOneChange has the times.
 func TestOneChangeAllocatesTheSameInALargeSet(t *testing.T) {
 	for _, kind := range []Kind{Deployment, StatefulSet, DaemonSet, Job} {
-		small, large := testing.AllocsPerRun(20, prepareOneChange(kind, 10)), testing.AllocsPerRun(20, prepareOneChange(kind, 2000))
+		small := testing.AllocsPerRun(20, prepareOneChange(kind, 10))
+		large := testing.AllocsPerRun(20, prepareOneChange(kind, 2000))
 		if large > small+5 {
 			t.Errorf("%s: %v allocations with 10 pods, %v with 2,000", kind, small, large)
 		}

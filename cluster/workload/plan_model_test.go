@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// modelCluster plays the store and the nodes for one set. Each plan is made twice, by Plan and by a planner that is told only
-// the changes, and the two must agree.
+// modelCluster plays the store and the nodes for one set. Each plan is made twice, by Plan and by a planner that is
+// told only the changes, and the two must agree.
 type modelCluster struct {
 	t       *testing.T
 	rng     *rand.Rand
@@ -36,8 +36,18 @@ var modelEpoch = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
 func newModelCluster(t *testing.T, seed uint64, set Set) *modelCluster {
 	m := &modelCluster{
-		t: t, rng: rand.New(rand.NewPCG(seed, 1)), pods: map[string]*Pod{}, nodes: map[string]scheduler.Node{}, successes: map[int]int{},
-		in:    Input{Key: "default/app", Owner: "/apps/default/app", Created: 7, Now: modelEpoch, History: map[string]Pod{}},
+		t:         t,
+		rng:       rand.New(rand.NewPCG(seed, 1)),
+		pods:      map[string]*Pod{},
+		nodes:     map[string]scheduler.Node{},
+		successes: map[int]int{},
+		in: Input{
+			Key:     "default/app",
+			Owner:   "/apps/default/app",
+			Created: 7,
+			Now:     modelEpoch,
+			History: map[string]Pod{},
+		},
 		check: func(Changes) {},
 	}
 	m.changeSet(func(s *Set) { *s = set })
@@ -56,7 +66,8 @@ func (m *modelCluster) failf(format string, args ...any) {
 
 func (m *modelCluster) changeSet(change func(*Set)) {
 	change(&m.in.Set)
-	m.trace = append(m.trace, fmt.Sprintf("set: replicas %d, image %s, paused %v", m.in.Set.Replicas, m.in.Set.Pod.Image, m.in.Set.Paused))
+	m.trace = append(m.trace, fmt.Sprintf("set: replicas %d, image %s, paused %v",
+		m.in.Set.Replicas, m.in.Set.Pod.Image, m.in.Set.Paused))
 	m.in.History[m.in.Set.templateHash()] = m.in.Set.Pod
 	if m.planner == nil || !m.planner.fitsSet(&m.in.Set) {
 		m.planner = newPlanner(&m.in.Set)
@@ -110,16 +121,19 @@ func (m *modelCluster) planOnce() bool {
 	}
 	status := in.Status.clone()
 	c, err := Plan(in)
-	if err != nil || !reflect.DeepEqual(in.Status, status) || len(in.Set.Pod.Labels)+len(in.Set.Pod.Env)+len(in.Set.Pod.Claims) > 0 {
+	if err != nil || !reflect.DeepEqual(in.Status, status) ||
+		len(in.Set.Pod.Labels)+len(in.Set.Pod.Env)+len(in.Set.Pod.Claims) > 0 {
 		m.failf("Plan failed or changed its input: %v", err)
 	}
-	if other := m.planner.planChanges(in, func(p *Pod) string { return spendBudgets(in.Budgets, p) }); !reflect.DeepEqual(c, other) {
+	other := m.planner.planChanges(in, func(p *Pod) string { return spendBudgets(in.Budgets, p) })
+	if !reflect.DeepEqual(c, other) {
 		m.failf("the planners differ:\n%+v\n%+v", c, other)
 	}
 	if n := len(c.Create) + len(c.Delete); in.Limit > 0 && n > in.Limit {
 		m.failf("%d changes", n)
 	}
-	m.trace = append(m.trace, fmt.Sprintf("plan: +%v -%v %+v %v", namesOf(c.Create), namesOf(c.Delete), c.Status.PodCounts, c.Status.Templates))
+	m.trace = append(m.trace, fmt.Sprintf("plan: +%v -%v %+v %v",
+		namesOf(c.Create), namesOf(c.Delete), c.Status.PodCounts, c.Status.Templates))
 	m.check(c)
 	for _, p := range c.Delete {
 		p.Status.Stop = Delete
@@ -233,7 +247,8 @@ func (m *modelCluster) settle() {
 func (m *modelCluster) expectRolledOut(replicas int) {
 	m.t.Helper()
 	current := m.countPods(func(p *Pod) bool { return m.isCurrent(p) && m.isAvailable(p) })
-	if s := m.in.Status; len(m.pods) != replicas || current != replicas || s.State != Complete || s.Available != replicas {
+	s := m.in.Status
+	if len(m.pods) != replicas || current != replicas || s.State != Complete || s.Available != replicas {
 		m.failf("at rest: %d pods, %d of them updated and available; want %d", len(m.pods), current, replicas)
 	}
 }
@@ -262,7 +277,8 @@ func eachModel(t *testing.T, kind Kind, test func(*modelCluster)) {
 	}
 }
 
-// checkUpdateKeeps fails if a plan takes available or ready pods away so that fewer than floor are left, or breaks the budget.
+// checkUpdateKeeps fails if a plan takes available or ready pods away so that fewer than floor are left, or breaks the
+// budget.
 func (m *modelCluster) checkUpdateKeeps(c Changes, floor int) {
 	available, healthy := 0, 0
 	for _, p := range c.Delete {
@@ -290,7 +306,8 @@ func TestDeploymentKeepsItsLimits(t *testing.T) {
 				s.MaxSurge = m.randomAmount()
 			}
 		})
-		surge, unavailable := m.in.Set.MaxSurge.resolve(replicas, true), m.in.Set.MaxUnavailable.resolve(replicas, false)
+		surge := m.in.Set.MaxSurge.resolve(replicas, true)
+		unavailable := m.in.Set.MaxUnavailable.resolve(replicas, false)
 		if m.in.Set.MaxSurge == 0 && m.in.Set.MaxUnavailable == 0 {
 			surge, unavailable = (replicas+3)/4, replicas/4
 			if m.in.Set.Pod.AtMostOne {
@@ -324,18 +341,27 @@ func TestDeploymentSurvivesScalingAndPauses(t *testing.T) {
 		})
 		m.check = func(c Changes) {
 			for _, p := range c.Create {
-				mixed := slices.ContainsFunc(m.listPods(anyPod), func(o Pod) bool { return o.Origin.Template != p.Origin.Template })
-				if mixed && m.in.Set.Strategy == Recreate && !m.in.Set.Paused && m.isCurrent(&p) && m.countPods(m.isCurrent) == 0 {
+				mixed := slices.ContainsFunc(m.listPods(anyPod), func(o Pod) bool {
+					return o.Origin.Template != p.Origin.Template
+				})
+				if mixed && m.in.Set.Strategy == Recreate && !m.in.Set.Paused && m.isCurrent(&p) &&
+					m.countPods(m.isCurrent) == 0 {
 					m.failf("%s starts beside pods of another template", p.Name)
 				}
-				known := slices.ContainsFunc(m.in.Status.Templates, func(t TemplateStatus) bool { return t.Hash == p.Origin.Template })
+				known := slices.ContainsFunc(m.in.Status.Templates, func(t TemplateStatus) bool {
+					return t.Hash == p.Origin.Template
+				})
 				if m.in.Set.Paused && !known {
 					m.failf("%s rolls out during a pause", p.Name)
 				}
 			}
 		}
 		m.runAtRandom(300, func() {
-			m.changeSet([]func(*Set){m.changeImage, func(s *Set) { s.Replicas = m.rng.IntN(12) }, func(s *Set) { s.Paused = !s.Paused }}[m.rng.IntN(3)])
+			m.changeSet([]func(*Set){
+				m.changeImage,
+				func(s *Set) { s.Replicas = m.rng.IntN(12) },
+				func(s *Set) { s.Paused = !s.Paused },
+			}[m.rng.IntN(3)])
 		})
 		m.changeSet(func(s *Set) { s.Pod.Image, s.Paused = "last", false })
 		m.settle()
@@ -350,14 +376,18 @@ func TestStatefulSetKeepsItsOrder(t *testing.T) {
 	eachModel(t, StatefulSet, func(m *modelCluster) {
 		set := &m.in.Set
 		m.changeSet(func(s *Set) {
-			s.Replicas, s.Unordered, s.FirstOrdinal, s.MaxUnavailable = 4, m.rng.IntN(3) == 0, m.rng.IntN(2)*3, Amount(m.rng.IntN(3))
+			s.Replicas = 4
+			s.Unordered = m.rng.IntN(3) == 0
+			s.FirstOrdinal = m.rng.IntN(2) * 3
+			s.MaxUnavailable = Amount(m.rng.IntN(3))
 			s.Claims = []Claim{{Name: "data"}}
 		})
 		m.check = func(c Changes) {
 			wanted := func(p *Pod) bool { return p.Origin.Index < set.FirstOrdinal+set.Replicas }
 			for i, p := range c.Create {
 				before := m.countPods(func(o *Pod) bool { return o.Origin.Index < p.Origin.Index && m.isAvailable(o) })
-				if !set.Unordered && before != p.Origin.Index-set.FirstOrdinal || !wanted(&p) || p.Name != fmt.Sprint("app-", p.Origin.Index) {
+				if !set.Unordered && before != p.Origin.Index-set.FirstOrdinal || !wanted(&p) ||
+					p.Name != fmt.Sprint("app-", p.Origin.Index) {
 					m.failf("%s starts with %d available before it", p.Name, before)
 				}
 				if c.CreateClaims[i].Name != "data-"+p.Name || p.Claims[0] != "data-"+p.Name {
@@ -366,7 +396,8 @@ func TestStatefulSetKeepsItsOrder(t *testing.T) {
 			}
 			for _, p := range c.Delete {
 				later := m.countPods(func(o *Pod) bool { return o.Origin.Index > p.Origin.Index })
-				if !wanted(&p) && !set.Unordered && later > 0 || wanted(&p) && (m.isCurrent(&p) || p.Origin.Index < set.FirstOrdinal+set.Partition) {
+				if !wanted(&p) && !set.Unordered && later > 0 ||
+					wanted(&p) && (m.isCurrent(&p) || p.Origin.Index < set.FirstOrdinal+set.Partition) {
 					m.failf("%s is deleted, with %d after it", p.Name, later)
 				}
 			}
@@ -374,7 +405,11 @@ func TestStatefulSetKeepsItsOrder(t *testing.T) {
 			m.checkUpdateKeeps(c, set.Replicas-max(int(set.MaxUnavailable), 1))
 		}
 		m.runAtRandom(300, func() {
-			m.changeSet([]func(*Set){m.changeImage, func(s *Set) { s.Replicas = m.rng.IntN(7) }, func(s *Set) { s.Partition = m.rng.IntN(4) }}[m.rng.IntN(3)])
+			m.changeSet([]func(*Set){
+				m.changeImage,
+				func(s *Set) { s.Replicas = m.rng.IntN(7) },
+				func(s *Set) { s.Partition = m.rng.IntN(4) },
+			}[m.rng.IntN(3)])
 		})
 		m.changeSet(func(s *Set) { s.Pod.Image, s.Partition = "last", 0 })
 		m.settle()
@@ -445,7 +480,11 @@ func TestJobDoesEachCompletionOnce(t *testing.T) {
 	eachModel(t, Job, func(m *modelCluster) {
 		set := &m.in.Set
 		m.changeSet(func(s *Set) {
-			s.Completions, s.Parallelism, s.Indexed, s.Retries, s.Backoff = 1+m.rng.IntN(20), 1+m.rng.IntN(5), m.rng.IntN(2) == 0, m.rng.IntN(4), time.Second
+			s.Completions = 1 + m.rng.IntN(20)
+			s.Parallelism = 1 + m.rng.IntN(5)
+			s.Indexed = m.rng.IntN(2) == 0
+			s.Retries = m.rng.IntN(4)
+			s.Backoff = time.Second
 		})
 		countSuccesses := func() (n int) {
 			for _, times := range m.successes {
@@ -455,7 +494,8 @@ func TestJobDoesEachCompletionOnce(t *testing.T) {
 		}
 		m.check = func(c Changes) {
 			running := m.countPods((*Pod).isActive) + len(c.Create)
-			if len(c.Create) > 0 && (running > min(set.Parallelism, set.Completions-countSuccesses()) || set.Paused || c.Status.Failed > set.Retries) {
+			if len(c.Create) > 0 && (running > min(set.Parallelism, set.Completions-countSuccesses()) || set.Paused ||
+				c.Status.Failed > set.Retries) {
 				m.failf("%d pods run, and %d have succeeded", running, countSuccesses())
 			}
 		}
@@ -463,10 +503,12 @@ func TestJobDoesEachCompletionOnce(t *testing.T) {
 		m.changeSet(func(s *Set) { s.Paused = false })
 		m.settle()
 		s := m.in.Status
-		if m.countPods((*Pod).isActive) > 0 || s.Succeeded != countSuccesses() || (s.State == JobFailed) != (s.Failed > set.Retries) {
+		if m.countPods((*Pod).isActive) > 0 || s.Succeeded != countSuccesses() ||
+			(s.State == JobFailed) != (s.Failed > set.Retries) {
 			m.failf("at rest, with %d successes", countSuccesses())
 		}
-		if s.State != JobFailed && (s.State != Complete || s.Succeeded != set.Completions || set.Indexed && len(m.successes) != set.Completions) {
+		if s.State != JobFailed && (s.State != Complete || s.Succeeded != set.Completions ||
+			set.Indexed && len(m.successes) != set.Completions) {
 			m.failf("successes by index: %v", m.successes)
 		}
 	})

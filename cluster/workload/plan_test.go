@@ -23,7 +23,8 @@ func TestDeploymentStallsAndRecovers(t *testing.T) {
 	m.changeSet(func(s *Set) { s.Pod.Image = "" })
 	m.settle()
 	m.expectRolledOut(4)
-	if slices.ContainsFunc(survivors, func(name string) bool { return m.pods[name] == nil }) || m.in.Status.Templates[1].Number != 3 {
+	if slices.ContainsFunc(survivors, func(name string) bool { return m.pods[name] == nil }) ||
+		m.in.Status.Templates[1].Number != 3 {
 		m.failf("the rollback has replaced some of %v", survivors)
 	}
 }
@@ -49,7 +50,8 @@ func TestPartitionKeepsTheSettledTemplate(t *testing.T) {
 	m.settle()
 	m.removePod("app-0")
 	m.settle()
-	if got := m.pods["app-0"].Image + m.pods["app-1"].Image + m.pods["app-2"].Image; got != "112" || m.in.Status.State != Complete {
+	got := m.pods["app-0"].Image + m.pods["app-1"].Image + m.pods["app-2"].Image
+	if got != "112" || m.in.Status.State != Complete {
 		m.failf("images %s", got)
 	}
 }
@@ -60,12 +62,16 @@ func TestJobBacksOffThenFailsAndExpires(t *testing.T) {
 	for m.planOnce(); m.in.Status.Finished.IsZero(); m.planOnce() {
 		for _, p := range m.last.Create {
 			starts = append(starts, m.in.Now.Sub(modelEpoch))
-			p.Status.Node, p.Status.Phase, p.Status.Exit = "n", Failed, &Exit{Code: 3, Message: "exit status 3", Time: m.in.Now}
+			p.Status.Node = "n"
+			p.Status.Phase = Failed
+			p.Status.Exit = &Exit{Code: 3, Message: "exit status 3", Time: m.in.Now}
 			m.storePod(p)
 		}
 		m.in.Now = m.in.Now.Add(m.last.Again)
 	}
-	if s := m.in.Status; fmt.Sprint(starts) != "[0s 10s 30s 1m10s]" || s.State != JobFailed || !strings.Contains(s.Message, "exit status 3") {
+	s := m.in.Status
+	if fmt.Sprint(starts) != "[0s 10s 30s 1m10s]" || s.State != JobFailed ||
+		!strings.Contains(s.Message, "exit status 3") {
 		m.failf("starts at %v", starts)
 	}
 	if m.last.Expired || m.last.Again != time.Hour {
@@ -117,7 +123,8 @@ func TestCronSchedules(t *testing.T) {
 		{"@every 90s", "", "2026-01-01", "01-01 00:01:30, 01-01 00:03:00, 01-01 00:04:30"},
 	} {
 		from, _ := time.Parse(time.DateOnly, c.from)
-		if got := strings.Join(cronStarts(t, Set{Schedule: c.schedule, TimeZone: c.zone}, from, 3), ", "); got != c.want {
+		got := strings.Join(cronStarts(t, Set{Schedule: c.schedule, TimeZone: c.zone}, from, 3), ", ")
+		if got != c.want {
 			t.Errorf("%q in %q: %s, want %s", c.schedule, c.zone, got, c.want)
 		}
 	}
@@ -125,7 +132,11 @@ func TestCronSchedules(t *testing.T) {
 
 func TestCronJobAfterMissedTimes(t *testing.T) {
 	finished := func(minutes time.Duration, failure string) Status {
-		return Status{Started: modelEpoch.Add(minutes * time.Minute), Finished: modelEpoch, Memory: Memory{Failure: failure}}
+		return Status{
+			Started:  modelEpoch.Add(minutes * time.Minute),
+			Finished: modelEpoch,
+			Memory:   Memory{Failure: failure},
+		}
 	}
 	for _, c := range []struct {
 		name           string
@@ -143,8 +154,15 @@ func TestCronJobAfterMissedTimes(t *testing.T) {
 	} {
 		c.set.Kind, c.set.Schedule = CronJob, "@hourly"
 		now := time.Unix(34713300*60, 0).Add(10 * time.Minute) // ten years on
-		got, err := Plan(Input{Key: "default/app", Set: c.set, Status: Status{Started: modelEpoch}, Jobs: c.jobs, Now: now})
-		if err != nil || fmt.Sprint(slices.Sorted(maps.Keys(got.CreateJobs))) != c.create || fmt.Sprint(got.DeleteJobs) != c.remove {
+		got, err := Plan(Input{
+			Key:    "default/app",
+			Set:    c.set,
+			Status: Status{Started: modelEpoch},
+			Jobs:   c.jobs,
+			Now:    now,
+		})
+		if err != nil || fmt.Sprint(slices.Sorted(maps.Keys(got.CreateJobs))) != c.create ||
+			fmt.Sprint(got.DeleteJobs) != c.remove {
 			t.Errorf("%s: creates %v, deletes %v, %v", c.name, got.CreateJobs, got.DeleteJobs, err)
 		}
 	}

@@ -14,8 +14,9 @@ import (
 	"time"
 )
 
-// podDecoder decodes the part that the pods of a template have in common only once, and the rest without reflection. Every node
-// decodes every change of every pod, so this sets the time of a restart and the size of the cache. It is not safe for concurrent use.
+// podDecoder decodes the part that the pods of a template have in common only once, and the rest without reflection.
+// Every node decodes every change of every pod, so this sets the time of a restart and the size of the cache. It is not
+// safe for concurrent use.
 type podDecoder struct {
 	templates map[string]*Pod // by their namespace and JSON members
 	bytes     int             // of these keys
@@ -27,8 +28,9 @@ const maxCachedTemplateBytes = 8 << 20
 
 func newPodDecoder() *podDecoder { return &podDecoder{templates: map[string]*Pod{}} }
 
-// NewPodDecoder returns a function that decodes the rows of [Pods], those of sets several times as fast as package json. The pods of a
-// template share their maps and slices, so do not modify those. It keeps up to 8 MiB of templates, and is safe for concurrent use.
+// NewPodDecoder returns a function that decodes the rows of [Pods], those of sets several times as fast as package
+// json. The pods of a template share their maps and slices, so do not modify those. It keeps up to 8 MiB of templates,
+// and is safe for concurrent use.
 func NewPodDecoder() func(row []byte) (*Pod, error) {
 	var mu sync.Mutex
 	d := newPodDecoder()
@@ -58,8 +60,8 @@ func (d *podDecoder) decodePod(data []byte) (unpack func(scratch *any) *Pod, err
 	return func(*any) *Pod { return p }, err
 }
 
-// decodeWithTemplate returns nil unless data is a set's pod as this version of the program writes it. A cut inside a nested value
-// leaves no valid JSON.
+// decodeWithTemplate returns nil unless data is a set's pod as this version of the program writes it. A cut inside a
+// nested value leaves no valid JSON.
 func (d *podDecoder) decodeWithTemplate(data []byte) *packedPod {
 	c := jsonCursor{rest: data}
 	namespace, name := c.readQuoted(`{"namespace":`), c.readString(`,"name":`)
@@ -117,7 +119,8 @@ func (d *podDecoder) readTemplate(c *jsonCursor, namespace []byte) *Pod {
 	if d.last == nil {
 		return nil
 	}
-	d.last.Namespace, d.last.Origin = string(namespace), Origin{Kind: Kind(kind), Created: created, Template: string(hash)}
+	d.last.Namespace = string(namespace)
+	d.last.Origin = Origin{Kind: Kind(kind), Created: created, Template: string(hash)}
 	d.bytes += len(d.key)
 	if d.bytes > maxCachedTemplateBytes {
 		d.templates, d.bytes = map[string]*Pod{}, len(d.key)
@@ -129,10 +132,18 @@ func (d *podDecoder) readTemplate(c *jsonCursor, namespace []byte) *Pod {
 // readUsualStatus reads the members that the status of a healthy pod has.
 func (c *jsonCursor) readUsualStatus() PodStatus {
 	return PodStatus{
-		Created: c.readTime(`"created":`), Serial: c.readNumber(`,"serial":`), Node: c.readString(`,"node":`),
-		Placement: c.readNumber(`,"placement":`), Waited: time.Duration(c.readNumber(`,"waited":`)),
-		Stop: Stop(c.readString(`,"stop":`)), Stopping: c.readTime(`,"stopping":`), Phase: c.readPhase(), Addrs: c.readAddrs(`,"addrs":[`),
-		Ready: c.skipText(`,"ready":true`), ReadySince: c.readTime(`,"readySince":`), Started: c.readTime(`,"started":`),
+		Created:    c.readTime(`"created":`),
+		Serial:     c.readNumber(`,"serial":`),
+		Node:       c.readString(`,"node":`),
+		Placement:  c.readNumber(`,"placement":`),
+		Waited:     time.Duration(c.readNumber(`,"waited":`)),
+		Stop:       Stop(c.readString(`,"stop":`)),
+		Stopping:   c.readTime(`,"stopping":`),
+		Phase:      c.readPhase(),
+		Addrs:      c.readAddrs(`,"addrs":[`),
+		Ready:      c.skipText(`,"ready":true`),
+		ReadySince: c.readTime(`,"readySince":`),
+		Started:    c.readTime(`,"started":`),
 	}
 }
 
@@ -146,7 +157,8 @@ func (c *jsonCursor) readPhase() Phase {
 // decodeRestOfStatus decodes the members that few pods have. rest ends with the braces of the status and the pod.
 func decodeRestOfStatus(rest []byte, s *PodStatus) bool {
 	members, closed := bytes.CutSuffix(rest, []byte("}"))
-	return closed && bytes.HasPrefix(members, []byte(`,"`)) && json.Unmarshal(append([]byte("{"), members[1:]...), s) == nil
+	return closed && bytes.HasPrefix(members, []byte(`,"`)) &&
+		json.Unmarshal(append([]byte("{"), members[1:]...), s) == nil
 }
 
 // decodeTemplate returns nil if the members are not valid, or include one that differs between pods.
@@ -159,8 +171,8 @@ func decodeTemplate(members []byte) *Pod {
 	return p
 }
 
-// jsonCursor reads compact JSON whose members have a known order. Each method takes the text before its value, and returns the zero
-// value if that text does not come next. A value in any but the plainest form sets failed.
+// jsonCursor reads compact JSON whose members have a known order. Each method takes the text before its value, and
+// returns the zero value if that text does not come next. A value in any but the plainest form sets failed.
 type jsonCursor struct {
 	rest   []byte
 	failed bool

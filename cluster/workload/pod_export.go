@@ -13,9 +13,9 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// PodToManifest returns a pod or a template as the JSON of a v1 Pod, without a status or a node. [PodFromManifest] reads it back, but for
-// what Kubernetes cannot say: Owner, Data, Backoff, AtMostOne, DeleteOnEviction, a probe without a check, the guards of Security.Other, and
-// fractions of seconds, which are rounded up.
+// PodToManifest returns a pod or a template as the JSON of a v1 Pod, without a status or a node. [PodFromManifest]
+// reads it back, but for what Kubernetes cannot say: Owner, Data, Backoff, AtMostOne, DeleteOnEviction, a probe without
+// a check, the guards of Security.Other, and fractions of seconds, which are rounded up.
 func PodToManifest(p Pod) json.RawMessage {
 	annotations := p.Annotations
 	if p.StayOnNode {
@@ -36,7 +36,8 @@ func (o sparse) filled() map[string]any {
 		if inner, isSparse := member.(sparse); isSparse {
 			member = inner.filled()
 		}
-		if v := reflect.ValueOf(member); v.IsValid() && !v.IsZero() && (v.Kind() != reflect.Map && v.Kind() != reflect.Slice || v.Len() > 0) {
+		v := reflect.ValueOf(member)
+		if v.IsValid() && !v.IsZero() && (v.Kind() != reflect.Map && v.Kind() != reflect.Slice || v.Len() > 0) {
 			kept[name] = member
 		}
 	}
@@ -50,9 +51,17 @@ func (o sparse) addTo(list string, element sparse) {
 
 func (p *Pod) exportSpec() sparse {
 	spec := sparse{
-		"restartPolicy": p.Restart, "activeDeadlineSeconds": roundUpToSeconds(p.Deadline), "hostname": p.Hostname, "subdomain": p.Service,
-		"hostNetwork": p.HostNetwork, "hostPID": p.HostPID, "shareProcessNamespace": p.SharePID, "runtimeClassName": p.RuntimeClass,
-		"serviceAccountName": p.ServiceAccount, "automountServiceAccountToken": p.API.MountToken, "securityContext": p.Security.exportShared(),
+		"restartPolicy":                p.Restart,
+		"activeDeadlineSeconds":        roundUpToSeconds(p.Deadline),
+		"hostname":                     p.Hostname,
+		"subdomain":                    p.Service,
+		"hostNetwork":                  p.HostNetwork,
+		"hostPID":                      p.HostPID,
+		"shareProcessNamespace":        p.SharePID,
+		"runtimeClassName":             p.RuntimeClass,
+		"serviceAccountName":           p.ServiceAccount,
+		"automountServiceAccountToken": p.API.MountToken,
+		"securityContext":              p.Security.exportShared(),
 	}
 	if p.Grace != 0 {
 		spec["terminationGracePeriodSeconds"] = new(roundUpToSeconds(p.Grace - atOnce))
@@ -78,7 +87,11 @@ func (p *Pod) exportSpec() sparse {
 	p.exportPlacement(spec)
 	p.exportVolumes(spec)
 	spec.addTo("containers", p.exportMain())
-	for list, containers := range map[string][]Container{"initContainers": p.Init, "containers": p.Containers, "ephemeralContainers": p.Debug} {
+	for list, containers := range map[string][]Container{
+		"initContainers":      p.Init,
+		"containers":          p.Containers,
+		"ephemeralContainers": p.Debug,
+	} {
 		for _, c := range containers {
 			spec.addTo(list, p.exportContainer(c))
 		}
@@ -152,11 +165,25 @@ func withHostPort(port sparse, h scheduler.HostPort) sparse {
 
 func (p *Pod) exportContainer(c Container) sparse {
 	o := sparse{
-		"name": c.Name, "image": c.Image, "imagePullPolicy": c.PullPolicy, "command": c.Command, "args": c.Args, "workingDir": c.WorkDir,
-		"stdin": c.Stdin, "stdinOnce": c.StdinOnce, "tty": c.TTY, "terminationMessagePath": c.TerminationMessagePath, "securityContext": c.Security.exportOwn(),
-		"readinessProbe": p.exportProbe(c.Readiness), "livenessProbe": p.exportProbe(c.Liveness), "startupProbe": p.exportProbe(c.Startup),
-		"lifecycle": sparse{"postStart": p.exportHook(c.PostStart), "preStop": p.exportHook(c.PreStop)},
-		"resources": sparse{"requests": scheduler.Resources(c.Requests), "limits": scheduler.Resources(c.Limits)},
+		"name":                   c.Name,
+		"image":                  c.Image,
+		"imagePullPolicy":        c.PullPolicy,
+		"command":                c.Command,
+		"args":                   c.Args,
+		"workingDir":             c.WorkDir,
+		"stdin":                  c.Stdin,
+		"stdinOnce":              c.StdinOnce,
+		"tty":                    c.TTY,
+		"terminationMessagePath": c.TerminationMessagePath,
+		"securityContext":        c.Security.exportOwn(),
+		"readinessProbe":         p.exportProbe(c.Readiness),
+		"livenessProbe":          p.exportProbe(c.Liveness),
+		"startupProbe":           p.exportProbe(c.Startup),
+		"lifecycle":              sparse{"postStart": p.exportHook(c.PostStart), "preStop": p.exportHook(c.PreStop)},
+		"resources": sparse{
+			"requests": scheduler.Resources(c.Requests),
+			"limits":   scheduler.Resources(c.Limits),
+		},
 	}
 	if c.Sidecar {
 		o["restartPolicy"] = Always
@@ -166,7 +193,8 @@ func (p *Pod) exportContainer(c Container) sparse {
 	}
 	for _, port := range p.Ports {
 		exported := sparse{"name": port.Name, "containerPort": port.Port, "protocol": port.Protocol}
-		if i := slices.IndexFunc(p.HostPorts, func(h scheduler.HostPort) bool { return p.targetOf(h).is(port) }); i >= 0 {
+		i := slices.IndexFunc(p.HostPorts, func(h scheduler.HostPort) bool { return p.targetOf(h).is(port) })
+		if i >= 0 {
 			exported = withHostPort(exported, p.HostPorts[i])
 		}
 		if slices.Contains(c.Ports, port.Port) {
@@ -175,7 +203,12 @@ func (p *Pod) exportContainer(c Container) sparse {
 	}
 	for _, m := range c.Mounts {
 		o.addTo("volumeMounts", sparse{
-			"name": m.Volume, "mountPath": m.Path, "subPath": m.SubPath, "subPathExpr": m.SubPathExpr, "readOnly": m.ReadOnly, "mountPropagation": m.Propagation,
+			"name":             m.Volume,
+			"mountPath":        m.Path,
+			"subPath":          m.SubPath,
+			"subPathExpr":      m.SubPathExpr,
+			"readOnly":         m.ReadOnly,
+			"mountPropagation": m.Propagation,
 		})
 	}
 	c.exportEnv(o)
@@ -204,7 +237,8 @@ func (c *Container) exportEnv(o sparse) {
 			return
 		}
 		for field, variable := range fieldVariables {
-			if _, isReplaced := c.Env[variable]; value == "$(="+variable+")" || value == "$("+variable+")" && (name == variable || !isReplaced) {
+			_, isReplaced := c.Env[variable]
+			if value == "$(="+variable+")" || value == "$("+variable+")" && (name == variable || !isReplaced) {
 				o.addTo("env", sparse{"name": name, "valueFrom": exportFieldRef(field, 0, "")})
 				return
 			}
@@ -252,8 +286,11 @@ func (p *Pod) exportProbe(probe *Probe) sparse {
 		return nil
 	}
 	o := sparse{
-		"initialDelaySeconds": roundUpToSeconds(probe.Delay), "periodSeconds": roundUpToSeconds(probe.Period), "timeoutSeconds": roundUpToSeconds(probe.Timeout),
-		"failureThreshold": probe.Failures, "successThreshold": probe.Successes,
+		"initialDelaySeconds": roundUpToSeconds(probe.Delay),
+		"periodSeconds":       roundUpToSeconds(probe.Period),
+		"timeoutSeconds":      roundUpToSeconds(probe.Timeout),
+		"failureThreshold":    probe.Failures,
+		"successThreshold":    probe.Successes,
 	}
 	check := sparse{"host": probe.Host, "port": probe.Port}
 	if number, err := strconv.Atoi(probe.Port); err == nil {
@@ -297,8 +334,13 @@ func (s Security) exportShared() sparse {
 func (s Security) exportOwn() sparse {
 	kind, profile, _ := strings.Cut(s.Seccomp, "/")
 	o := sparse{
-		"runAsUser": s.User, "runAsGroup": s.Group, "runAsNonRoot": s.NonRoot, "readOnlyRootFilesystem": s.ReadOnlyRoot, "privileged": s.Privileged,
-		"capabilities": sparse{"add": s.AddCapabilities, "drop": s.DropCapabilities}, "seccompProfile": sparse{"type": kind, "localhostProfile": profile},
+		"runAsUser":              s.User,
+		"runAsGroup":             s.Group,
+		"runAsNonRoot":           s.NonRoot,
+		"readOnlyRootFilesystem": s.ReadOnlyRoot,
+		"privileged":             s.Privileged,
+		"capabilities":           sparse{"add": s.AddCapabilities, "drop": s.DropCapabilities},
+		"seccompProfile":         sparse{"type": kind, "localhostProfile": profile},
 	}
 	if s.NoNewPrivileges {
 		o["allowPrivilegeEscalation"] = new(false)
@@ -318,7 +360,10 @@ func (p *Pod) exportVolumes(spec sparse) {
 		switch {
 		case v.Claim != "":
 			isWritable := func(c Container) bool { return !slices.Contains(c.Security.ReadOnlyClaims, v.Claim) }
-			o["persistentVolumeClaim"] = sparse{"claimName": v.Claim, "readOnly": !slices.ContainsFunc(p.AllContainers(), isWritable)}
+			o["persistentVolumeClaim"] = sparse{
+				"claimName": v.Claim,
+				"readOnly":  !slices.ContainsFunc(p.AllContainers(), isWritable),
+			}
 		case v.HostPath != "":
 			o["hostPath"] = sparse{"path": v.HostPath, "type": v.HostPathType}
 		case len(v.Files) > 0 || slices.ContainsFunc(p.API.Files, func(f APIFile) bool { return f.Volume == v.Name }):
@@ -340,7 +385,9 @@ func (p *Pod) exportFiles(files []FileSource) sparse {
 		kind, source := exportReference(s.ConfigMap, s.Secret, s.Optional)
 		item := sparse{"key": s.Key}
 		if s.Field != "" {
-			kind, source, item = "downwardAPI", sparse{}, exportFieldRef(s.Field, s.Divisor, cmp.Or(s.Container, p.MainName()))
+			kind = "downwardAPI"
+			source = sparse{}
+			item = exportFieldRef(s.Field, s.Divisor, cmp.Or(s.Container, p.MainName()))
 		}
 		item["path"], item["mode"] = cmp.Or(s.Path, s.Key), s.Mode
 		if s.Field+s.Key != "" {

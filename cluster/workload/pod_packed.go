@@ -107,6 +107,7 @@ func unpackSecond(second uint32) time.Time {
 // hasUsualTimes reports whether packing loses nothing of them.
 func hasUsualTimes(s *PodStatus) bool {
 	packs := func(t time.Time) bool { return t.Location() == time.UTC && t.Equal(unpackTime(packTime(t))) }
-	return packs(s.Created) && packs(s.ReadySince) && s.Stopping.IsZero() && s.Waited == time.Duration(uint32(s.Waited/time.Second))*time.Second &&
+	return packs(s.Created) && packs(s.ReadySince) && s.Stopping.IsZero() &&
+		s.Waited == time.Duration(uint32(s.Waited/time.Second))*time.Second &&
 		s.Started.Location() == time.UTC && s.Started.Equal(unpackSecond(packSecond(s.Started)))
 }

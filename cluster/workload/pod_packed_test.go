@@ -16,8 +16,12 @@ func TestBorrowedPodHasNothingOfThePreviousOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		usual := rowHead + rowStatus + `,"phase":"Running"}}`
 		rows := []string{
-			rowHead + rowStatus + `,"phase":"Running","addrs":["10.0.0.1"],"ready":true}}`, usual, rowsWithStatus[1], usual,
-			strings.Replace(usual, `"a"`, `"b"`, 1), strings.Replace(usual, `/o`, `/other`, 1),
+			rowHead + rowStatus + `,"phase":"Running","addrs":["10.0.0.1"],"ready":true}}`,
+			usual,
+			rowsWithStatus[1],
+			usual,
+			strings.Replace(usual, `"a"`, `"b"`, 1),
+			strings.Replace(usual, `/o`, `/other`, 1),
 		}
 		store := raftstoretest.New(t, 1).Leader()
 		for i, row := range rows {

@@ -9,8 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// updateStatusTx is UpdateTx for a change of the status alone; change also gets the pod's claims. Each start of a pod takes three
-// of these, so the rest of the row is copied and not decoded where that is possible.
+// updateStatusTx is UpdateTx for a change of the status alone; change also gets the pod's claims. Each start of a pod
+// takes three of these, so the rest of the row is copied and not decoded where that is possible.
 func (t *Pods) updateStatusTx(tx *raftstore.Tx, key string, change func(s *PodStatus, claims []string) error) error {
 	kv, _ := tx.Get(podPrefix + key) // UpdateTx meets the same error
 	var s PodStatus
@@ -31,7 +31,8 @@ func (t *Pods) updateStatusTx(tx *raftstore.Tx, key string, change func(s *PodSt
 	return nil
 }
 
-// cutStatus decodes the status that ends a row, and returns what precedes it. It fails for one with members of a later version.
+// cutStatus decodes the status that ends a row, and returns what precedes it. It fails for one with members of a later
+// version.
 func cutStatus(row []byte, s *PodStatus) (head []byte, ok bool) {
 	const name = `,"status":`
 	at := bytes.Index(row, []byte(name+`{"created":`))

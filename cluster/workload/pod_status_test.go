@@ -20,8 +20,11 @@ const (
 )
 
 var rowsWithStatus = []string{
-	rowHead + rowStatus + `}}`, rowHead + rowStatus + `,"restarts":2,"message":"\"é"}}`, rowHead + rowStatus + `,"later":2}}`,
-	rowHead + rowStatus + `},"last":{}}`, rowHead + `,"data":{"a":1` + rowStatus + `}}` + rowStatus + `}}`,
+	rowHead + rowStatus + `}}`,
+	rowHead + rowStatus + `,"restarts":2,"message":"\"é"}}`,
+	rowHead + rowStatus + `,"later":2}}`,
+	rowHead + rowStatus + `},"last":{}}`,
+	rowHead + `,"data":{"a":1` + rowStatus + `}}` + rowStatus + `}}`,
 	rowHead + rowStatus + `},"data":{"a":1` + rowStatus + `}}}`,
 }
 
@@ -30,7 +33,8 @@ func TestReportChangesNothingElseInTheRow(t *testing.T) {
 		store := raftstoretest.New(t, 1).Leader()
 		for _, row := range rowsWithStatus {
 			store.Put(t.Context(), podPrefix+"a/p", []byte(row))
-			_, err := NewTables(store, nil).Pods.Report(t.Context(), &Pod{Namespace: "a", Name: "p", Status: PodStatus{Placement: 7}}, func(s *PodStatus) { s.Ready = true })
+			_, err := NewTables(store, nil).Pods.Report(t.Context(),
+				&Pod{Namespace: "a", Name: "p", Status: PodStatus{Placement: 7}}, func(s *PodStatus) { s.Ready = true })
 			kv, _ := store.Get(t.Context(), podPrefix+"a/p")
 			var got, want map[string]any
 			json.Unmarshal(kv.Value, &got)

@@ -8,8 +8,8 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// podIndex holds the pods of one set in the orders that the plans need, so that a plan costs what it changes and not what
-// the set has.
+// podIndex holds the pods of one set in the orders that the plans need, so that a plan costs what it changes and not
+// what the set has.
 type podIndex struct {
 	minReady time.Duration
 
@@ -46,8 +46,8 @@ func (p *indexedPod) isYoung() bool { return !p.available && p.isHealthy() }
 
 func (p *Pod) hasBeenReady() bool { return p.Status.Ready || !p.Status.ReadySince.IsZero() }
 
-// isUnproven reports whether a pod does not serve, and has never been available. One that has been ready and has no ReadyFor
-// was last written by an earlier version, and may have served for months.
+// isUnproven reports whether a pod does not serve, and has never been available. One that has been ready and has no
+// ReadyFor was last written by an earlier version, and may have served for months.
 func (x *podIndex) isUnproven(p *indexedPod) bool {
 	return !p.Status.Ready && (!p.hasBeenReady() || 0 < p.Status.ReadyFor && p.Status.ReadyFor < x.minReady)
 }
@@ -63,10 +63,13 @@ type templatePods struct {
 
 func newPodIndex(minReady time.Duration) *podIndex {
 	return &podIndex{
-		minReady: minReady, byName: map[string]*indexedPod{}, byNumber: map[int]*indexedPod{}, templates: map[string]*templatePods{},
-		stopping: map[string]int{},
-		maturing: newPodTree(func(a, b *indexedPod) int { return a.Status.ReadySince.Compare(b.Status.ReadySince) }),
-		finished: newPodTree(func(a, b *indexedPod) int { return a.exitTime().Compare(b.exitTime()) }),
+		minReady:  minReady,
+		byName:    map[string]*indexedPod{},
+		byNumber:  map[int]*indexedPod{},
+		templates: map[string]*templatePods{},
+		stopping:  map[string]int{},
+		maturing:  newPodTree(func(a, b *indexedPod) int { return a.Status.ReadySince.Compare(b.Status.ReadySince) }),
+		finished:  newPodTree(func(a, b *indexedPod) int { return a.exitTime().Compare(b.exitTime()) }),
 	}
 }
 

@@ -21,11 +21,12 @@ var ErrMoved = errors.New("workload: the pod is no longer placed there")
 
 // Pods is the table of pods, by namespace/name.
 //
-// Put and Update change the labels, annotations and owner of a pod in place, and the gates of one that has no node. Any other
-// change stops the pod and reschedules it, or runs a finished one again; in a set's pod it is refused. A pod that is being deleted
-// refuses them with raftstore.ErrConflict.
+// Put and Update change the labels, annotations and owner of a pod in place, and the gates of one that has no node. Any
+// other change stops the pod and reschedules it, or runs a finished one again; in a set's pod it is refused. A pod that
+// is being deleted refuses them with raftstore.ErrConflict.
 //
-// Bind and Evict are for schedulers, Report and Release for what runs pods. These and Delete allow only the option raftstore.If.
+// Bind and Evict are for schedulers, Report and Release for what runs pods. These and Delete allow only the option
+// raftstore.If.
 type Pods struct {
 	*table.Table[Pod]
 	store  table.Store
@@ -34,7 +35,12 @@ type Pods struct {
 }
 
 func newPods(store table.Store, claims *Claims, log *slog.Logger) *Pods {
-	t := &Pods{Table: table.NewOn[Pod](store, podPrefix), store: store, raw: table.NewOn[Pod](store, podPrefix), claims: claims}
+	t := &Pods{
+		Table:  table.NewOn[Pod](store, podPrefix),
+		store:  store,
+		raw:    table.NewOn[Pod](store, podPrefix),
+		claims: claims,
+	}
 	t.Admit, t.Logger = admitPod, log
 	return t
 }
@@ -87,7 +93,8 @@ func encodeImmutablePart(p Pod) []byte {
 	return data
 }
 
-// Delete stops a pod in good order; its row goes when it has stopped. A set replaces its pods. A missing pod is no error.
+// Delete stops a pod in good order; its row goes when it has stopped. A set replaces its pods. A missing pod is no
+// error.
 func (t *Pods) Delete(ctx context.Context, key string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.DeleteTx(tx, key) }, opts...)
 }
@@ -105,8 +112,8 @@ func (t *Pods) discardTx(tx *raftstore.Tx, key string) error {
 	return t.deletePodTx(tx, key, (*Pod).Finished)
 }
 
-// deletePodTx removes the row of a pod that has no node or that isDone accepts, and tells any other pod to stop. A Job's finished
-// pod is not done until its controller has counted it. isDone may change the status.
+// deletePodTx removes the row of a pod that has no node or that isDone accepts, and tells any other pod to stop. A
+// Job's finished pod is not done until its controller has counted it. isDone may change the status.
 func (t *Pods) deletePodTx(tx *raftstore.Tx, key string, isDone func(*Pod) bool) error {
 	errRemove := errors.New("remove the row")
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
@@ -137,8 +144,11 @@ func (t *Pods) removeRowTx(tx *raftstore.Tx, key string) error {
 	return t.raw.DeleteTx(tx, key)
 }
 
-// Bind places a pending pod on a node, and ties its claims to that node. It does nothing if the pod is gone or has a node.
-func (t *Pods) Bind(ctx context.Context, to scheduler.Placement, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+// Bind places a pending pod on a node, and ties its claims to that node. It does nothing if the pod is gone or has a
+// node.
+func (t *Pods) Bind(
+	ctx context.Context, to scheduler.Placement, opts ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.BindTx(tx, to) }, opts...)
 }
 
@@ -171,8 +181,8 @@ func (t *Pods) BindTx(tx *raftstore.Tx, to scheduler.Placement) error {
 	return nil
 }
 
-// Evict stops a pod in good order, to be rescheduled unless it has DeleteOnEviction. why becomes its message. It asks no disruption budget ([Env.Evict] does),
-// and does nothing if the pod does not run or is stopping.
+// Evict stops a pod in good order, to be rescheduled unless it has DeleteOnEviction. why becomes its message. It asks
+// no disruption budget ([Env.Evict] does), and does nothing if the pod does not run or is stopping.
 func (t *Pods) Evict(ctx context.Context, key, why string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		return ignoreNotFound(t.raw.UpdateTx(tx, key, func(p *Pod) error {
@@ -184,9 +194,11 @@ func (t *Pods) Evict(ctx context.Context, key, why string, opts ...raftstore.Wri
 	}, opts...)
 }
 
-// Report changes the status of a pod, provided that it still has the placement of p, which may be none. change may run several
-// times, and must leave Node, Placement and Stop alone. Errors: ErrMoved, and those of the store.
-func (t *Pods) Report(ctx context.Context, p *Pod, change func(*PodStatus), opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+// Report changes the status of a pod, provided that it still has the placement of p, which may be none. change may run
+// several times, and must leave Node, Placement and Stop alone. Errors: ErrMoved, and those of the store.
+func (t *Pods) Report(
+	ctx context.Context, p *Pod, change func(*PodStatus), opts ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	rev, err := t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		return t.updateStatusTx(tx, p.Key(), func(s *PodStatus, _ []string) error {
 			if s.Placement != p.Status.Placement {
@@ -216,14 +228,17 @@ func (s *PodStatus) noteEndOfReadiness(before PodStatus) {
 	s.ReadyFor = max(before.ReadyFor, end.Sub(before.ReadySince), 1) // 0 would mean that it is not known
 }
 
-// Release ends the placement of p, whose pod no longer runs: a pod that is being deleted is removed, and another one is placed
-// anew, with why as its message unless it has one for its move. A finished pod stays. If the placement has ended already,
-// Release does nothing.
-func (t *Pods) Release(ctx context.Context, p *Pod, why string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+// Release ends the placement of p, whose pod no longer runs: a pod that is being deleted is removed, and another one is
+// placed anew, with why as its message unless it has one for its move. A finished pod stays. If the placement has ended
+// already, Release does nothing.
+func (t *Pods) Release(
+	ctx context.Context, p *Pod, why string, opts ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		errUnusual := errors.New("it takes the whole pod")
 		err := t.updateStatusTx(tx, p.Key(), func(s *PodStatus, _ []string) error {
-			if p.DeleteOnEviction || s.Node == "" || s.Placement != p.Status.Placement || s.Stop != "" && s.Stop != Move || s.Phase == Succeeded || s.Phase == Failed {
+			if p.DeleteOnEviction || s.Node == "" || s.Placement != p.Status.Placement ||
+				s.Stop != "" && s.Stop != Move || s.Phase == Succeeded || s.Phase == Failed {
 				return errUnusual
 			}
 			s.endPlacementTx(tx, p.Key(), why)
@@ -241,7 +256,8 @@ func (t *Pods) Release(ctx context.Context, p *Pod, why string, opts ...raftstor
 			return t.deletePodTx(tx, p.Key(), func(p *Pod) bool { return !p.Finished() || p.Origin.Kind != Job })
 		}
 		return t.raw.UpdateTx(tx, p.Key(), func(stored *Pod) error {
-			// A set's pod has done its work. One without a set moves only if it was evicted or changed, and then runs again.
+			// A set's pod has done its work. One without a set moves only if it was evicted or changed, and then runs
+			// again.
 			if stored.Finished() && (s.Stop == "" || stored.Origin.Kind != "") {
 				stored.Status.Stop, stored.Status.Stopping, stored.Status.Evicted = "", time.Time{}, false
 				return nil
@@ -258,7 +274,15 @@ func (s *PodStatus) endPlacementTx(tx *raftstore.Tx, key, why string) {
 		why = s.Message
 	}
 	tx.Delete(placementPrefix + key)
-	*s = PodStatus{Created: s.Created, ReadySince: s.ReadySince, Restarts: s.Restarts, Message: why, Evictions: s.Evictions, Unfit: s.Unfit, ReadyFor: s.ReadyFor}
+	*s = PodStatus{
+		Created:    s.Created,
+		ReadySince: s.ReadySince,
+		Restarts:   s.Restarts,
+		Message:    why,
+		Evictions:  s.Evictions,
+		Unfit:      s.Unfit,
+		ReadyFor:   s.ReadyFor,
+	}
 	s.Serial, s.Held = tx.Revision(), before.Held
 	s.noteEndOfReadiness(before)
 }
@@ -269,9 +293,9 @@ const (
 	ByOwner = "owner" // Owner
 )
 
-// OpenCache returns a cache of all pods, as table.OpenCache does. Pods of one template share their maps and slices in it. It keeps
-// only what differs between them, so a *Pod that a reader holds on to takes about ten times the memory. table.WatchBorrowed reuses
-// only the Pod itself: its strings, maps and slices may be kept.
+// OpenCache returns a cache of all pods, as table.OpenCache does. Pods of one template share their maps and slices in
+// it. It keeps only what differs between them, so a *Pod that a reader holds on to takes about ten times the memory.
+// table.WatchBorrowed reuses only the Pod itself: its strings, maps and slices may be kept.
 func (t *Pods) OpenCache(ctx context.Context) (*table.Cache[*Pod], error) {
 	shared := table.NewOn(t.store, podPrefix,
 		table.Index[*Pod]{Name: ByNode, Keys: func(p *Pod) []string { return listUnlessEmpty(p.Status.Node) }},

@@ -9,14 +9,16 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// PutManifestTx is PutTx for the pod of a manifest, with the errors of [PodFromManifest] too. previous is the manifest that the
-// stored pod was made from, or nil if that is not known. If both ask for the same, a pod that has a node takes only the labels
-// and annotations and runs on, even if an earlier version of the program has read less of its manifest.
+// PutManifestTx is PutTx for the pod of a manifest, with the errors of [PodFromManifest] too. previous is the manifest
+// that the stored pod was made from, or nil if that is not known. If both ask for the same, a pod that has a node takes
+// only the labels and annotations and runs on, even if an earlier version of the program has read less of its manifest.
 func (t *Pods) PutManifestTx(tx *raftstore.Tx, data, previous json.RawMessage) error {
 	return t.putManifestTx(tx, data, previous, PodFromManifest)
 }
 
-func (t *Pods) putManifestTx(tx *raftstore.Tx, data, previous json.RawMessage, read func(json.RawMessage) (Pod, []string, error)) error {
+func (t *Pods) putManifestTx(
+	tx *raftstore.Tx, data, previous json.RawMessage, read func(json.RawMessage) (Pod, []string, error),
+) error {
 	p, _, err := read(data)
 	if err != nil {
 		return err
@@ -44,17 +46,44 @@ func (t *Pods) putManifestTx(tx *raftstore.Tx, data, previous json.RawMessage, r
 	})
 }
 
-// keepFirstReading returns what commit d18717c, which did not store a pod's manifest, would have read in place of the first reading
-// (see readSet). Never add a field.
+// keepFirstReading returns what commit d18717c, which did not store a pod's manifest, would have read in place of the
+// first reading (see readSet). Never add a field.
 func keepFirstReading(p Pod) Pod {
 	return Pod{
-		Namespace: p.Namespace, Name: p.Name, Labels: p.Labels, Annotations: p.Annotations, Image: p.Image, Command: p.Command,
-		Env: p.Env, WorkDir: p.WorkDir, Ports: p.Ports, Service: p.Service, Claims: p.Claims, Limits: p.Limits, Restart: p.Restart,
-		Grace: p.Grace, StopDelay: p.StopDelay, Readiness: p.Readiness, Liveness: p.Liveness, Startup: p.Startup,
-		Requests: p.Requests, Priority: p.Priority, NoPreemption: p.NoPreemption, Profile: p.Profile, Gang: p.Gang, Gates: p.Gates,
-		NodeSelector: p.NodeSelector, Tolerations: p.Tolerations, NodeAffinity: p.NodeAffinity, PodAffinity: p.PodAffinity,
-		PodAntiAffinity: p.PodAntiAffinity, Spread: p.Spread, HostPorts: p.HostPorts, PreferNodes: p.PreferNodes,
-		PreferPods: p.PreferPods, Share: p.Share,
+		Namespace:       p.Namespace,
+		Name:            p.Name,
+		Labels:          p.Labels,
+		Annotations:     p.Annotations,
+		Image:           p.Image,
+		Command:         p.Command,
+		Env:             p.Env,
+		WorkDir:         p.WorkDir,
+		Ports:           p.Ports,
+		Service:         p.Service,
+		Claims:          p.Claims,
+		Limits:          p.Limits,
+		Restart:         p.Restart,
+		Grace:           p.Grace,
+		StopDelay:       p.StopDelay,
+		Readiness:       p.Readiness,
+		Liveness:        p.Liveness,
+		Startup:         p.Startup,
+		Requests:        p.Requests,
+		Priority:        p.Priority,
+		NoPreemption:    p.NoPreemption,
+		Profile:         p.Profile,
+		Gang:            p.Gang,
+		Gates:           p.Gates,
+		NodeSelector:    p.NodeSelector,
+		Tolerations:     p.Tolerations,
+		NodeAffinity:    p.NodeAffinity,
+		PodAffinity:     p.PodAffinity,
+		PodAntiAffinity: p.PodAntiAffinity,
+		Spread:          p.Spread,
+		HostPorts:       p.HostPorts,
+		PreferNodes:     p.PreferNodes,
+		PreferPods:      p.PreferPods,
+		Share:           p.Share,
 	}
 }
 
@@ -71,12 +100,17 @@ func (rt Runtime) ReadPod(data json.RawMessage) (p Pod, unread []string, err err
 // keepSecondReading is keepStoredReading for the releases that read containers, and not yet the fields below.
 func keepSecondReading(stored, s *Set) {
 	var then Pod
-	if stored == nil || s == nil || s.writtenHash() == "" || !bytes.Equal(stored.Manifest, s.Manifest) || json.Unmarshal(s.converted.pod, &then) != nil {
+	if stored == nil || s == nil || s.writtenHash() == "" || !bytes.Equal(stored.Manifest, s.Manifest) ||
+		json.Unmarshal(s.converted.pod, &then) != nil {
 		return
 	}
 	then = withoutStdinOnce(then)
 	then.API = APIAccess{}
-	then.Deadline, then.NoServiceLinks, then.TerminationMessagePath, then.TerminationMessageFromLog, then.Security.Sysctls = 0, false, "", false, nil
+	then.Deadline = 0
+	then.NoServiceLinks = false
+	then.TerminationMessagePath = ""
+	then.TerminationMessageFromLog = false
+	then.Security.Sysctls = nil
 	for _, list := range [][]Container{then.Init, then.Containers} {
 		for i := range list {
 			list[i].TerminationMessagePath, list[i].TerminationMessageFromLog, list[i].Security.Sysctls = "", false, nil

@@ -23,8 +23,9 @@ func (p *Pod) markEvicted(why string) {
 	}
 }
 
-// DeleteWithinTx is DeleteTx with another time to stop than the pod's Grace, which a later call can only shorten. It obeys [Pods.HoldTx].
-// With 0 or less the row goes at once, while the pod may still run; one with AtMostOne is killed, and its row waits for that.
+// DeleteWithinTx is DeleteTx with another time to stop than the pod's Grace, which a later call can only shorten. It
+// obeys [Pods.HoldTx]. With 0 or less the row goes at once, while the pod may still run; one with AtMostOne is killed,
+// and its row waits for that.
 func (t *Pods) DeleteWithinTx(tx *raftstore.Tx, key string, grace time.Duration) error {
 	return t.deletePodTx(tx, key, func(p *Pod) bool {
 		if s, now := &p.Status, cmp.Or(p.Status.Grace, p.GracePeriod()); grace < now || grace > now && s.Stop == "" {
@@ -37,8 +38,8 @@ func (t *Pods) DeleteWithinTx(tx *raftstore.Tx, key string, grace time.Duration)
 	})
 }
 
-// HoldTx says whether the row of a pod without a set stays once the pod is deleted and has stopped, as for Kubernetes' finalizers.
-// Such a pod has finished, and holds nothing of its node. Delete ends the hold.
+// HoldTx says whether the row of a pod without a set stays once the pod is deleted and has stopped, as for Kubernetes'
+// finalizers. Such a pod has finished, and holds nothing of its node. Delete ends the hold.
 // Errors: raftstore.ErrNotFound; *clusterparts.FieldError for a pod of a set.
 func (t *Pods) HoldTx(tx *raftstore.Tx, key string, held bool) error {
 	isDeleted := false
@@ -59,7 +60,13 @@ func (t *Pods) HoldTx(tx *raftstore.Tx, key string, held bool) error {
 func (p *Pod) endHeldTx(tx *raftstore.Tx) {
 	s := &p.Status
 	if !p.Finished() {
-		s.Phase, s.Exit = Failed, &Exit{Code: 137, Reason: "ContainerStatusUnknown", Message: "it was deleted", Started: s.Started, Time: time.Now().UTC()}
+		s.Phase, s.Exit = Failed, &Exit{
+			Code:    137,
+			Reason:  "ContainerStatusUnknown",
+			Message: "it was deleted",
+			Started: s.Started,
+			Time:    time.Now().UTC(),
+		}
 	}
 	s.Placement, s.Ready, s.Started, s.Addrs, s.Ports = 0, false, time.Time{}, nil, nil
 	tx.Delete(placementPrefix + p.Key())
@@ -68,11 +75,11 @@ func (p *Pod) endHeldTx(tx *raftstore.Tx) {
 // disruptionsKey is written with each eviction that a budget has allowed, so that two cannot both take its last pod.
 const disruptionsKey = Prefix + "disruptions"
 
-// DisruptTx evicts a pod within its disruption budgets, on any server. One of a set, one with DeleteOnEviction, and one that does not run are deleted
-// as by [Pods.DeleteWithinTx]; any other is rescheduled. why becomes its message.
+// DisruptTx evicts a pod within its disruption budgets, on any server. One of a set, one with DeleteOnEviction, and one
+// that does not run are deleted as by [Pods.DeleteWithinTx]; any other is rescheduled. why becomes its message.
 //
-// If a budget selects the pod, all pods of its namespace are read. A pod that the leader stops at the same moment, for an update or a
-// drain, may not be counted. Errors: ErrBudget; raftstore.ErrNotFound; those of the store.
+// If a budget selects the pod, all pods of its namespace are read. A pod that the leader stops at the same moment, for
+// an update or a drain, may not be counted. Errors: ErrBudget; raftstore.ErrNotFound; those of the store.
 func (t *Pods) DisruptTx(ctx context.Context, tx *raftstore.Tx, key, why string, grace time.Duration) error {
 	moves := false
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {

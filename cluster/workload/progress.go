@@ -18,7 +18,8 @@ func (r *plan) watchProgress() {
 		return
 	case s.Progressed.IsZero() && before.State != Paused && s.Active == s.Updated && !updated:
 		return // no rollout: a pod has failed, or the set was scaled
-	case s.Progressed.IsZero() || updated || s.Updated > before.Updated || s.Active-s.Updated < before.Active-before.Updated:
+	case s.Progressed.IsZero() || updated || s.Updated > before.Updated ||
+		s.Active-s.Updated < before.Active-before.Updated:
 		s.Progressed, *peak = r.in.Now, [2]int{s.Ready, s.Available}
 	case s.Ready > peak[0] || s.Available > peak[1]: // a pod that crashes again and again reaches no new peak
 		s.Progressed, *peak = r.in.Now, [2]int{max(s.Ready, peak[0]), max(s.Available, peak[1])}
@@ -43,12 +44,14 @@ func hasNewestTemplate(s Status, hash string) bool {
 func (r *plan) explainTrouble() {
 	s := r.status
 	if p, ok := r.pods.maturing.Max(); ok && p.Status.ReadySince.After(r.in.Now.Add(time.Second)) {
-		s.addMessage(fmt.Sprintf("pod %s is ready since %s, which lies in the future", p.Name, p.Status.ReadySince.Format(time.RFC3339)))
+		s.addMessage(fmt.Sprintf("pod %s is ready since %s, which lies in the future",
+			p.Name, p.Status.ReadySince.Format(time.RFC3339)))
 	}
 	if s.Memory.Failure == "" {
 		s.addMessage(r.describeTroubledPod())
 	}
-	if s.State == Complete && s.Kind != Job && s.Kind != CronJob && s.Updated < s.Active { // Partition, OnDelete, a node that is down
+	if s.State == Complete && s.Kind != Job && s.Kind != CronJob && s.Updated < s.Active {
+		// Partition, OnDelete, a node that is down.
 		s.addMessage("an earlier template is still in " + pluralize(s.Active-s.Updated, "pod"))
 	}
 	if s.State != Complete && s.Stopping > 0 && s.Troubled == 0 && s.Memory.Failure == "" {
@@ -75,7 +78,8 @@ func (p *Pod) describeTrouble() string {
 	case s.Restarts == 0 || s.Exit == nil:
 		return "pod " + p.Name + ": " + s.Message
 	case s.Message == "":
-		return fmt.Sprintf("pod %s, after %s: its last run ended: %s", p.Name, pluralize(s.Restarts, "restart"), s.Exit.Message)
+		return fmt.Sprintf("pod %s, after %s: its last run ended: %s",
+			p.Name, pluralize(s.Restarts, "restart"), s.Exit.Message)
 	}
 	return fmt.Sprintf("pod %s, after %s: %s", p.Name, pluralize(s.Restarts, "restart"), s.Message)
 }

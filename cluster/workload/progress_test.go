@@ -44,7 +44,11 @@ func (m *modelCluster) crashPods(image string, after time.Duration) {
 	m.in.Now = m.in.Now.Add(after)
 	for _, p := range m.listPods(func(p *Pod) bool { return p.Image == image && p.isActive() }) {
 		before, s := p.Status, &p.Status
-		s.Ready, s.Restarts, s.Exit, s.Message = false, s.Restarts+1, &Exit{Code: 1, Message: "crashed", Time: m.in.Now}, "it has ended: crashed"
+		s.Ready, s.Restarts, s.Exit, s.Message = false, s.Restarts+1, &Exit{
+			Code:    1,
+			Message: "crashed",
+			Time:    m.in.Now,
+		}, "it has ended: crashed"
 		s.noteEndOfReadiness(before)
 		m.storePod(p)
 	}
@@ -52,7 +56,10 @@ func (m *modelCluster) crashPods(image string, after time.Duration) {
 }
 
 var updatedKinds = map[string]Set{
-	"Deployment": {}, "StatefulSet": {Kind: StatefulSet}, "unordered": {Kind: StatefulSet, Unordered: true}, "DaemonSet": {Kind: DaemonSet},
+	"Deployment":  {},
+	"StatefulSet": {Kind: StatefulSet},
+	"unordered":   {Kind: StatefulSet, Unordered: true},
+	"DaemonSet":   {Kind: DaemonSet},
 }
 
 func TestUpdatesWithinMinReadyKeepThePodsThatServe(t *testing.T) {
@@ -86,7 +93,8 @@ func TestRolloutThatCrashesStallsAndSaysWhy(t *testing.T) {
 				m.failf("%s after %d s", name, i)
 			}
 		}
-		if s := m.in.Status; s.Troubled == 0 || !strings.HasSuffix(s.Message, "after 35 restarts: it has ended: crashed") {
+		s := m.in.Status
+		if s.Troubled == 0 || !strings.HasSuffix(s.Message, "after 35 restarts: it has ended: crashed") {
 			m.failf("%s gives no reason", name)
 		}
 	}
@@ -152,7 +160,10 @@ func TestDaemonSetStopsAtANodeThatItsUpdateTakesDown(t *testing.T) {
 	for _, surge := range []Amount{0, 1} {
 		m := newRunningModel(t, Set{Kind: DaemonSet, MinReady: 20 * time.Second, MaxSurge: surge})
 		takeDown := func(node string) {
-			m.setNode(scheduler.Node{Name: node, Taints: []scheduler.Taint{{Key: "down", Effect: scheduler.NoSchedule}}})
+			m.setNode(scheduler.Node{
+				Name:   node,
+				Taints: []scheduler.Taint{{Key: "down", Effect: scheduler.NoSchedule}},
+			})
 		}
 		takeDown("n0") // for another reason
 		m.changeSet(func(s *Set) { s.Pod.Image = "bad" })
@@ -167,7 +178,8 @@ func TestDaemonSetStopsAtANodeThatItsUpdateTakesDown(t *testing.T) {
 			}
 		}
 		m.settle()
-		if m.in.Status.Updated != 1 || m.in.Status.State != Stalled || !strings.Contains(m.in.Status.Message, "node n1") {
+		if m.in.Status.Updated != 1 || m.in.Status.State != Stalled ||
+			!strings.Contains(m.in.Status.Message, "node n1") {
 			m.failf("with a surge of %v", surge)
 		}
 		m.changeSet(func(s *Set) { s.Pod.Image = "good" })
@@ -190,7 +202,11 @@ func TestDaemonSetThatFitsNoNodeSaysWhy(t *testing.T) {
 	expect("no node runs pods")
 	m.setNode(scheduler.Node{Name: "a"})
 	m.setNode(scheduler.Node{Name: "b", Unschedulable: true})
-	m.setNode(scheduler.Node{Name: "c", Labels: m.in.Set.Pod.NodeSelector, Taints: []scheduler.Taint{{Key: "gpu", Effect: scheduler.NoSchedule}}})
+	m.setNode(scheduler.Node{
+		Name:   "c",
+		Labels: m.in.Set.Pod.NodeSelector,
+		Taints: []scheduler.Taint{{Key: "gpu", Effect: scheduler.NoSchedule}},
+	})
 	expect("it fits 0/3 nodes: 2 without label os=plan9, 1 taint gpu:NoSchedule")
 	m.setNode(scheduler.Node{Name: "c", Labels: m.in.Set.Pod.NodeSelector})
 	expect("")
@@ -203,7 +219,8 @@ func TestStatusGivesThePendingPodsReason(t *testing.T) {
 	p.Status.Message = "0/1 nodes: 1 too small in memory"
 	m.storePod(p)
 	m.planOnce()
-	if m.in.Status.Pending != 1 || m.in.Status.Troubled != 1 || m.in.Status.Message != "pod "+p.Name+": "+p.Status.Message {
+	if m.in.Status.Pending != 1 || m.in.Status.Troubled != 1 ||
+		m.in.Status.Message != "pod "+p.Name+": "+p.Status.Message {
 		m.failf("no reason")
 	}
 }
@@ -269,7 +286,9 @@ func TestTimesInTheFutureHoldUpNothing(t *testing.T) {
 			pods, err := l.Sets.Pods(l.Context(), "default/a")
 			l.check(nil, err)
 			began := time.Now()
-			l.check(l.Pods.Report(l.Context(), &pods[0], func(s *PodStatus) { s.Ready, s.ReadySince = true, began.Add(skew) }))
+			l.check(l.Pods.Report(l.Context(), &pods[0], func(s *PodStatus) {
+				s.Ready, s.ReadySince = true, began.Add(skew)
+			}))
 			time.Sleep(3 * time.Second)
 			early := l.status("default/a")
 			time.Sleep(3 * time.Second)

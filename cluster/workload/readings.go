@@ -21,9 +21,9 @@ type reading struct {
 	Time  time.Time `json:"time"`
 }
 
-// Report stores the current value of a metric of a row's set as a whole, such as the length of its queue: see [Autoscale].
-// Repeat it within Autoscale.MaxAge. Errors: *clusterparts.FieldError for a value that is negative or not finite, or an
-// invalid name; raftstore.ErrNotFound if the row does not exist; those of the store.
+// Report stores the current value of a metric of a row's set as a whole, such as the length of its queue: see
+// [Autoscale]. Repeat it within Autoscale.MaxAge. Errors: *clusterparts.FieldError for a value that is negative or not
+// finite, or an invalid name; raftstore.ErrNotFound if the row does not exist; those of the store.
 func (t *Table[T]) Report(ctx context.Context, key, metric string, value float64) error {
 	return putReading(ctx, t.owned.store, t.owned.prefix+key, metric, "", value)
 }
@@ -52,7 +52,9 @@ func putReading(ctx context.Context, store table.Store, owner, metric, pod strin
 }
 
 // loadReadings returns the current readings of an owner by metric, and the keys of some that are too old.
-func loadReadings(ctx context.Context, store *raftstore.Store, owner string, a *Autoscale, now time.Time) (map[string]Readings, []string, error) {
+func loadReadings(
+	ctx context.Context, store *raftstore.Store, owner string, a *Autoscale, now time.Time,
+) (map[string]Readings, []string, error) {
 	all, prefix := map[string]Readings{}, readingPrefix+owner+"|"
 	var expired []string
 	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: prefix}, raftstore.Local()) {

@@ -14,7 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// The leader writes a schema.Report for each budget and autoscaler. Nothing here reads them back: they are for the API server.
+// The leader writes a schema.Report for each budget and autoscaler. Nothing here reads them back: they are for the API
+// server.
 
 func reportBudgets(ctx context.Context, env *Env) error {
 	caches := cachesOf(env)
@@ -22,7 +23,9 @@ func reportBudgets(ctx context.Context, env *Env) error {
 		Held: env.Held, Workers: 2, MaxBackoff: 5 * time.Second, Logger: env.Logger,
 		Also: []func(context.Context, func(string)) error{
 			env.queueReported(budgetPrefix),
-			table.Mapped(caches.ledger.counts.Watch, func(key string, _ budgetCounts) []string { return []string{key} }),
+			table.Mapped(caches.ledger.counts.Watch, func(key string, _ budgetCounts) []string {
+				return []string{key}
+			}),
 		},
 	})
 }
@@ -58,7 +61,11 @@ func (e *Env) reportAutoscaler(ctx context.Context, row raftstore.KV, judged Sta
 	status, _ := cachesOf(e).statuses.Get(target.Key)
 	before, s := e.readReport(ctx, row), status.Value
 	now := before
-	now.Current, now.Wanted, now.Unable, now.Inactive, now.Metrics = s.Active, s.Replicas, judged.Message, s.Memory.Unscaled, nil
+	now.Current = s.Active
+	now.Wanted = s.Replicas
+	now.Unable = judged.Message
+	now.Inactive = s.Memory.Unscaled
+	now.Metrics = nil
 	if s.Memory.Autoscaler != a.key || s.Memory.Evaluated.IsZero() {
 		now.Current, now.Wanted, s.Memory = 0, 0, Memory{}
 		now.Inactive = "its target has no replicas, has another autoscaler, or has not been evaluated yet"
@@ -84,7 +91,8 @@ func (e *Env) reportAutoscaler(ctx context.Context, row raftstore.KV, judged Sta
 
 // readReport begins a new one if the row has none.
 func (e *Env) readReport(ctx context.Context, row raftstore.KV) (r schema.Report) {
-	if kv, err := e.Store.Get(ctx, reportPrefix+row.Key, raftstore.Local()); err != nil || json.Unmarshal(kv.Value, &r) != nil || r.Created != row.Create {
+	kv, err := e.Store.Get(ctx, reportPrefix+row.Key, raftstore.Local())
+	if err != nil || json.Unmarshal(kv.Value, &r) != nil || r.Created != row.Create {
 		now := time.Now().UTC()
 		return schema.Report{Created: row.Create, Started: now, Changed: now}
 	}
@@ -112,7 +120,8 @@ func (e *Env) dropReport(ctx context.Context, owner string, err error) error {
 // queueReported queues the rows that have a report, since some may have gone while nobody led.
 func (e *Env) queueReported(prefix string) func(context.Context, func(string)) error {
 	return func(ctx context.Context, due func(string)) error {
-		for kv, err := range e.Store.Range(ctx, raftstore.Range{Prefix: reportPrefix + prefix, KeysOnly: true}, raftstore.Local()) {
+		for kv, err := range e.Store.Range(ctx, raftstore.Range{Prefix: reportPrefix + prefix, KeysOnly: true},
+			raftstore.Local()) {
 			if err != nil {
 				return err
 			}

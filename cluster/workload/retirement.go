@@ -18,10 +18,11 @@ const (
 	DeletePods Retirement = "DeletePods" // they go now, and so do a CronJob's jobs
 )
 
-// RetireTx retires the set of a row, given its store key, for as long as that row exists. It puts the row again, and must come before
-// any other write of it in the transaction.
+// RetireTx retires the set of a row, given its store key, for as long as that row exists. It puts the row again, and
+// must come before any other write of it in the transaction.
 //
-// Errors: raftstore.ErrNotFound if the row does not exist; *clusterparts.FieldError for an unknown Retirement; those of the store.
+// Errors: raftstore.ErrNotFound if the row does not exist; *clusterparts.FieldError for an unknown Retirement; those of
+// the store.
 func RetireTx(tx *raftstore.Tx, owner string, how Retirement) error {
 	if how != KeepPods && how != DeletePods {
 		return fieldError("Row", owner, "retirement", "must be KeepPods or DeletePods")

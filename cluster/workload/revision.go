@@ -12,18 +12,19 @@ import (
 
 // Revision is a version of a set's template. It is stored while a pod has it, and within Set.History.
 type Revision struct {
-	Number   int             `json:"number"` // as in [TemplateStatus]
-	Hash     string          `json:"hash"`
-	Pod      Pod             `json:"pod"`                // as it was made of Row; a later version of the program may read more
+	Number int    `json:"number"` // as in [TemplateStatus]
+	Hash   string `json:"hash"`
+	// As it was made of Row; a later version of the program may read more.
+	Pod      Pod             `json:"pod"`
 	Manifest json.RawMessage `json:"manifest,omitempty"` // Set.Manifest
 	Row      json.RawMessage `json:"row"`                // the last version of the row that had this template
 }
 
 func revisionKey(owner, hash string) string { return revisionPrefix + owner + "|" + hash }
 
-// RevisionOf returns the revision that a pod was made from. That is where a container runtime finds the pod's whole manifest,
-// and any Run the row that the pod is for. Errors: raftstore.ErrNotFound if no set made the pod or the set is gone, and those
-// of the store.
+// RevisionOf returns the revision that a pod was made from. That is where a container runtime finds the pod's whole
+// manifest, and any Run the row that the pod is for. Errors: raftstore.ErrNotFound if no set made the pod or the set is
+// gone, and those of the store.
 func RevisionOf(ctx context.Context, store *raftstore.Store, p Pod) (Revision, error) {
 	return readRevision(ctx, store, p.Owner, p.Origin.Template)
 }

@@ -19,8 +19,9 @@ import (
 
 const routePrefix = Prefix + "routes/"
 
-// Route takes HTTP requests from outside to services of its namespace. It is the plain form of an Ingress, and is served by the nodes
-// that have the addon of package cluster/ingress. The routes and Ingresses of a host are merged; of two with the same path, the older wins.
+// Route takes HTTP requests from outside to services of its namespace. It is the plain form of an Ingress, and is
+// served by the nodes that have the addon of package cluster/ingress. The routes and Ingresses of a host are merged; of
+// two with the same path, the older wins.
 type Route struct {
 	Namespace string              `json:"namespace"`
 	Name      string              `json:"name"` // at most 200 characters
@@ -28,7 +29,8 @@ type Route struct {
 	// Annotations are read like those of an Ingress: docs/ingress-nginx.md lists them.
 	Annotations map[string]string `json:"annotations,omitempty"`
 
-	// Hosts are "shop.example.com", or "*.example.com" for one label; at most 100. Default: any host that no other route names.
+	// Hosts are "shop.example.com", or "*.example.com" for one label; at most 100. Default: any host that no other
+	// route names.
 	Hosts []string `json:"hosts,omitempty"`
 	// Service gets the requests that none of Paths takes. It or Paths is required.
 	Service string `json:"service,omitempty"`
@@ -37,8 +39,8 @@ type Route struct {
 	// Paths are at most 100. The longest that fits a request takes it.
 	Paths []RoutePath `json:"paths,omitempty"`
 
-	// Secret has the certificate for Hosts, under the keys tls.crt and tls.key. With it, plain requests are redirected to HTTPS, unless
-	// an annotation says otherwise. Default: none, and with ACME the route's name and "-tls".
+	// Secret has the certificate for Hosts, under the keys tls.crt and tls.key. With it, plain requests are redirected
+	// to HTTPS, unless an annotation says otherwise. Default: none, and with ACME the route's name and "-tls".
 	Secret string `json:"secret,omitempty"`
 	// ACME has the cluster order the certificate, keep it in Secret and renew it. It needs Hosts without a wildcard.
 	ACME bool `json:"acme,omitempty"`
@@ -69,13 +71,14 @@ type RouteVersion struct {
 	Generation int64 `json:"generation,omitempty"`
 }
 
-// RouteStatus says what the gateways have made of a route, an Ingress or an object of the Gateway API. One of the nodes with the
-// addon writes it, so without any it stays zero.
+// RouteStatus says what the gateways have made of a route, an Ingress or an object of the Gateway API. One of the nodes
+// with the addon writes it, so without any it stays zero.
 type RouteStatus struct {
 	// Generation is the one that the status is about.
 	Generation int64 `json:"generation,omitempty"`
-	// Serving is false if the object or a part of it is refused or answers 500: it is invalid, belongs to another controller, has a
-	// guard that is not enforced, or names a service or parent that does not exist. It says nothing of the services' endpoints.
+	// Serving is false if the object or a part of it is refused or answers 500: it is invalid, belongs to another
+	// controller, has a guard that is not enforced, or names a service or parent that does not exist. It says nothing
+	// of the services' endpoints.
 	Serving bool `json:"serving,omitempty"`
 	// Problems say why it is not Serving, and what else is amiss, such as a missing certificate; at most 20.
 	Problems []string `json:"problems,omitempty"`
@@ -151,7 +154,8 @@ func (v *validator) checkBackend(prefix, service, port string) {
 	} else {
 		v.Check(prefix+"service", manifest.DNSLabel(service))
 	}
-	if n, err := strconv.ParseUint(port, 10, 16); port != "" && (err != nil || n == 0) && manifest.PortName(port) != "" {
+	n, err := strconv.ParseUint(port, 10, 16)
+	if port != "" && (err != nil || n == 0) && manifest.PortName(port) != "" {
 		v.Addf(prefix+"port", "is %.40q; must be the name of a port, or a number from 1 to 65535", port)
 	}
 }

@@ -10,10 +10,11 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Runtime says what runs a cluster's pods, as far as that decides which fields of a manifest are listed as unread. The zero value
-// stands for a function of which nothing is known, so all that is up to the runner is listed.
+// Runtime says what runs a cluster's pods, as far as that decides which fields of a manifest are listed as unread. The
+// zero value stands for a function of which nothing is known, so all that is up to the runner is listed.
 type Runtime struct {
-	Containers bool // pods with an Image go to a runner that honours all of a Pod, as that of package cluster/container does
+	// Pods with an Image go to a runner that honours all of a Pod, as that of package cluster/container does.
+	Containers bool
 	Namespaces bool // each of these has a network namespace, which host ports and Pod.Resolver need
 	Tokens     bool // they get what Pod.API asks for
 }
@@ -54,7 +55,9 @@ func (rt Runtime) UnreadFields(data json.RawMessage) (unread []string, err error
 // narrowUnread keeps what the caller of FromManifest has added.
 func (rt Runtime) narrowUnread(s Set) Set {
 	if rt.Containers && s.converted != nil && s.Pod.Image != "" {
-		added := slices.DeleteFunc(slices.Clone(s.Unread), func(path string) bool { return slices.Contains(s.converted.upToRunner, path) })
+		added := slices.DeleteFunc(slices.Clone(s.Unread), func(path string) bool {
+			return slices.Contains(s.converted.upToRunner, path)
+		})
 		s.Unread = slices.Concat(rt.list(s.converted.left), added)
 	}
 	return s

@@ -25,10 +25,16 @@ func parseSchedule(text string, zone *time.Location) (cron.Schedule, error) {
 	spec.Location = time.UTC
 	const allHours = 1<<24 - 1
 	hourly := spec.Hour&allHours == allHours
-	return wallSchedule{spec: spec, zone: zone, catchesUp: !hourly, repeats: hourly || strings.HasPrefix(text, "*")}, nil
+	return wallSchedule{
+		spec:      spec,
+		zone:      zone,
+		catchesUp: !hourly,
+		repeats:   hourly || strings.HasPrefix(text, "*"),
+	}, nil
 }
 
-// respellSunday rewrites the days of the week for a parser that knows Sunday only as 0. It leaves errors to that parser.
+// respellSunday rewrites the days of the week for a parser that knows Sunday only as 0. It leaves errors to that
+// parser.
 func respellSunday(field string) string {
 	items := strings.Split(field, ",")
 	for i, item := range items {
@@ -45,7 +51,8 @@ func respellSunday(field string) string {
 		case last == "7" || strings.EqualFold(last, "sun") && first != "0" && !strings.EqualFold(first, "sun"):
 			items[i] = first + "-6/" + step
 			s, _ := cron.ParseStandard("0 0 * * " + items[i])
-			if spec, ok := s.(*cron.SpecSchedule); ok && n <= 7 && spec.Dow&(1<<(7-n)) != 0 { // one more step leads to 7
+			if spec, ok := s.(*cron.SpecSchedule); ok && n <= 7 && spec.Dow&(1<<(7-n)) != 0 {
+				// One more step leads to 7.
 				items[i] += ",0"
 			}
 		}

@@ -34,7 +34,17 @@ func TestSummerTimeNeitherSkipsNorRepeatsAJob(t *testing.T) {
 
 func TestSevenIsSunday(t *testing.T) {
 	for days, want := range map[string]string{
-		"7": "0", "1,7": "0,1", "5-7": "0,5,6", "0-7": "0-6", "1-7/2": "0,1,3,5", "2-7/2": "2,4,6", "sat-sun": "0,6", "7-7": "0", "8": "", "7-1": "", "1-7/0": "",
+		"7":       "0",
+		"1,7":     "0,1",
+		"5-7":     "0,5,6",
+		"0-7":     "0-6",
+		"1-7/2":   "0,1,3,5",
+		"2-7/2":   "2,4,6",
+		"sat-sun": "0,6",
+		"7-7":     "0",
+		"8":       "",
+		"7-1":     "",
+		"1-7/0":   "",
 	} {
 		got, err := parseSchedule("0 0 * * "+days, time.UTC)
 		same, _ := parseSchedule("0 0 * * "+want, time.UTC)
@@ -45,7 +55,10 @@ func TestSevenIsSunday(t *testing.T) {
 }
 
 func TestOnlyTimesAfterAChangeOfTheScheduleCount(t *testing.T) {
-	for _, change := range []func(*Set){func(s *Set) { s.Schedule = "0 9 * * *" }, func(s *Set) { s.TimeZone = "America/Chicago" }} {
+	for _, change := range []func(*Set){
+		func(s *Set) { s.Schedule = "0 9 * * *" },
+		func(s *Set) { s.TimeZone = "America/Chicago" },
+	} {
 		m := newModelCluster(t, 1, Set{Kind: CronJob, Schedule: "0 3 * * *"})
 		for _, hour := range []time.Duration{0, 3, 14} {
 			m.in.Now = modelEpoch.Add(hour * time.Hour)
@@ -78,7 +91,10 @@ func TestCronJobGoesOnAfterItsClockWasAhead(t *testing.T) {
 		minute time.Duration
 		jobs   int
 		warns  bool
-	}{{30, 0, false}, {60, 1, false}, {59, 0, true}, {60, 0, false}, {25 * 60, 1, false}, {90, 0, false}, {120, 1, false}, {180, 1, false}} {
+	}{
+		{30, 0, false}, {60, 1, false}, {59, 0, true}, {60, 0, false}, {25 * 60, 1, false}, {90, 0, false},
+		{120, 1, false}, {180, 1, false},
+	} {
 		m.in.Now = modelEpoch.Add(step.minute * time.Minute)
 		m.planOnce()
 		if len(m.last.CreateJobs) != step.jobs || strings.Contains(m.in.Status.Message, "future") != step.warns {
@@ -107,7 +123,8 @@ func TestRunNowObeysTheConcurrency(t *testing.T) {
 				l.refusedAt("kind")(0, err)
 			}
 			l.check(l.Manifests.Delete(l.Context(), key))
-			if _, err := l.Manifests.RunNow(l.Context(), key); !errors.Is(err, raftstore.ErrNotFound) || len(l.settle()) > 0 {
+			if _, err := l.Manifests.RunNow(l.Context(), key); !errors.Is(err, raftstore.ErrNotFound) ||
+				len(l.settle()) > 0 {
 				l.Errorf("after the deletion: %v", err)
 			}
 		})

@@ -13,7 +13,8 @@ import (
 // its status says why, unless the node waives that guard (cluster.Config.Waive). This holds for cluster.Processes,
 // cluster.Goroutines and every runner that calls runner.Agent.Enforces.
 type Security struct {
-	// User and Group are numeric ids from 0 to 2^31-1, as in User: new(1000). Default: the runner's user; that user's group.
+	// User and Group are numeric ids from 0 to 2^31-1, as in User: new(1000). Default: the runner's user; that user's
+	// group.
 	User  *int `json:"user,omitempty"`
 	Group *int `json:"group,omitempty"`
 	// Groups are further groups that the pod is a member of. Default: none.
@@ -28,21 +29,24 @@ type Security struct {
 	NoNewPrivileges bool `json:"noNewPrivileges,omitempty"`
 	// ReadOnlyRoot lets the pod write only to its own directory and its claims.
 	ReadOnlyRoot bool `json:"readOnlyRoot,omitempty"`
-	// ReadOnlyClaims are those of Pod.Claims, or of the claim templates of its StatefulSet, that it may not write to. Default: none.
+	// ReadOnlyClaims are those of Pod.Claims, or of the claim templates of its StatefulSet, that it may not write to.
+	// Default: none.
 	ReadOnlyClaims []string `json:"readOnlyClaims,omitempty"`
-	// DropCapabilities leaves the pod the capabilities that containers usually have, without these and with AddCapabilities. The
-	// names are those of Linux, such as "NET_RAW", or "ALL". As in Kubernetes, only root gets to use them.
+	// DropCapabilities leaves the pod the capabilities that containers usually have, without these and with
+	// AddCapabilities. The names are those of Linux, such as "NET_RAW", or "ALL". As in Kubernetes, only root gets to
+	// use them.
 	DropCapabilities []string `json:"dropCapabilities,omitempty"`
 	AddCapabilities  []string `json:"addCapabilities,omitempty"`
 	// Privileged gives a container all capabilities and the machine's devices, and no seccomp filter.
 	Privileged bool `json:"privileged,omitempty"`
-	// Seccomp is "RuntimeDefault", "Unconfined", or "Localhost/" and the path of a profile among the node's. Default: the runner decides.
+	// Seccomp is "RuntimeDefault", "Unconfined", or "Localhost/" and the path of a profile among the node's. Default:
+	// the runner decides.
 	Seccomp string `json:"seccomp,omitempty"`
 	// Sysctls are kernel parameters of the pod's namespaces, such as "net.ipv4.tcp_keepalive_time". Default: none.
 	Sysctls map[string]string `json:"sysctls,omitempty"`
-	// Other names further guards, most of which have no field here. A manifest's reader lists "seccompProfile", "appArmorProfile",
-	// "seLinuxOptions", "sysctls", "hostUsers", "runtimeClassName", and whatever it does not understand in a securityContext.
-	// A runner that enforces one finds its value with [RevisionOf].
+	// Other names further guards, most of which have no field here. A manifest's reader lists "seccompProfile",
+	// "appArmorProfile", "seLinuxOptions", "sysctls", "hostUsers", "runtimeClassName", and whatever it does not
+	// understand in a securityContext. A runner that enforces one finds its value with [RevisionOf].
 	Other []string `json:"other,omitempty"`
 }
 
@@ -81,7 +85,8 @@ func (s Security) Guards() []string {
 	return slices.Compact(names)
 }
 
-// checkSecurity leaves the names of capabilities to the runner, since Linux gains some. claims are the names that the pod can use.
+// checkSecurity leaves the names of capabilities to the runner, since Linux gains some. claims are the names that the
+// pod can use.
 func (v *validator) checkSecurity(prefix string, s Security, claims []string) {
 	checkID := func(path string, id *int) {
 		if id != nil {

@@ -21,32 +21,49 @@ func TestSecurityIsReadOrNamedAsAGuard(t *testing.T) {
 			`securityContext: {runAsUser: 0, runAsNonRoot: false, readOnlyRootFilesystem: true, allowPrivilegeEscalation: false,
 			  capabilities: {drop: [ALL], add: [KILL]}}`,
 			Security{
-				User: new(0), Group: new(2), FSGroup: new(3), Groups: []int{4}, ReadOnlyRoot: true, NoNewPrivileges: true,
-				DropCapabilities: []string{"ALL"}, AddCapabilities: []string{"KILL"},
+				User:             new(0),
+				Group:            new(2),
+				FSGroup:          new(3),
+				Groups:           []int{4},
+				ReadOnlyRoot:     true,
+				NoNewPrivileges:  true,
+				DropCapabilities: []string{"ALL"},
+				AddCapabilities:  []string{"KILL"},
 			}, both,
 		},
 		{
 			`securityContext: {seccompProfile: {type: RuntimeDefault}, sysctls: [], seLinuxOptions: {}}`,
-			`securityContext: {seccompProfile: {type: Unconfined}, privileged: false, allowPrivilegeEscalation: true}`, Security{Seccomp: "Unconfined"}, both,
+			`securityContext: {seccompProfile: {type: Unconfined}, privileged: false, allowPrivilegeEscalation: true}`,
+			Security{Seccomp: "Unconfined"},
+			both,
 		},
 		{
-			`securityContext: {seccompProfile: {type: RuntimeDefault}, laterField: 1}, hostUsers: false, runtimeClassName: gvisor`, `securityContext: {procMount: Unmasked}`,
-			Security{Seccomp: "RuntimeDefault", Other: []string{"hostUsers", "laterField", "runtimeClassName", "seccompProfile"}},
+			`securityContext: {seccompProfile: {type: RuntimeDefault}, laterField: 1}, hostUsers: false, runtimeClassName: gvisor`,
+			`securityContext: {procMount: Unmasked}`,
+			Security{
+				Seccomp: "RuntimeDefault",
+				Other:   []string{"hostUsers", "laterField", "runtimeClassName", "seccompProfile"},
+			},
 			"containers[0].securityContext hostUsers runtimeClassName securityContext",
 		},
 		{"", "runAsNonRoot: true", Security{Other: []string{"misplaced runAsNonRoot"}}, "containers[0].runAsNonRoot"},
 		{
-			claims, `volumeMounts: [{name: a, mountPath: /a, readOnly: true}, {name: b, mountPath: /b, readOnly: true}, {name: b, mountPath: /c}]`,
-			Security{ReadOnlyClaims: []string{"one"}}, "containers[0].volumeMounts",
+			claims,
+			`volumeMounts: [{name: a, mountPath: /a, readOnly: true}, {name: b, mountPath: /b, readOnly: true}, {name: b, mountPath: /c}]`,
+			Security{ReadOnlyClaims: []string{"one"}},
+			"containers[0].volumeMounts",
 		},
 	} {
 		s := convertText(t, manifestText("Deployment", "", c.pod, c.container))
 		expectSameJSON(t, c.pod+c.container, s.Pod.Security, c.want)
-		expectSameJSON(t, "unread", strings.ReplaceAll(strings.Join(s.Unread, " "), "spec.template.spec.", ""), c.unread)
+		expectSameJSON(t, "unread", strings.ReplaceAll(strings.Join(s.Unread, " "), "spec.template.spec.", ""),
+			c.unread)
 		expectSameJSON(t, "the guards of its revision", Revision{Manifest: s.Manifest}.Guards(), c.want.Guards())
 	}
-	s := convertText(t, manifestText("StatefulSet", claimTemplateText, "hostname: own", "volumeMounts: [{name: data, mountPath: /a, readOnly: true}]"))
-	expectSameJSON(t, "a StatefulSet", []any{s.Pod.Security.ReadOnlyClaims, s.Pod.Hostname}, []any{[]string{"data"}, "own"})
+	s := convertText(t, manifestText("StatefulSet", claimTemplateText, "hostname: own",
+		"volumeMounts: [{name: data, mountPath: /a, readOnly: true}]"))
+	expectSameJSON(t, "a StatefulSet",
+		[]any{s.Pod.Security.ReadOnlyClaims, s.Pod.Hostname}, []any{[]string{"data"}, "own"})
 }
 
 // A release has stored such rows. They stay valid, and their pods ask for a guard that no runner has.
@@ -59,17 +76,20 @@ func TestSlipInAGuardIsRefusedOrFailsClosed(t *testing.T) {
 		"securityContext.runAsUser":    `securityContext: {runAsUser: -1}`,
 		"securityContext.capabilities": `securityContext: {capabilities: {drp: [ALL]}}`,
 	} {
-		_, _, err := PodFromManifest(yamlToJSON(t, "{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {containers: [{name: c}], "+pod+"}}"))
+		_, _, err := PodFromManifest(yamlToJSON(t,
+			"{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {containers: [{name: c}], "+pod+"}}"))
 		if f, ok := errors.AsType[*clusterparts.FieldError](err); !ok || f.Path != "spec."+path {
 			t.Errorf("%s: %v", pod, err)
 		}
-		if s := convertText(t, manifestText("Deployment", "", pod, "")); len(s.Pod.Security.Other) == 0 || len(s.nearMisses()) == 0 {
+		s := convertText(t, manifestText("Deployment", "", pod, ""))
+		if len(s.Pod.Security.Other) == 0 || len(s.nearMisses()) == 0 {
 			t.Errorf("%s: %+v, with the faults %v", pod, s.Pod.Security, s.nearMisses())
 		}
 	}
 	for path, p := range map[string]Pod{
-		"security.user": {Security: Security{User: new(-1)}}, "security.readOnlyClaims[0]": {Security: Security{ReadOnlyClaims: []string{"a"}}},
-		"hostname": {Hostname: "a b"},
+		"security.user":              {Security: Security{User: new(-1)}},
+		"security.readOnlyClaims[0]": {Security: Security{ReadOnlyClaims: []string{"a"}}},
+		"hostname":                   {Hostname: "a b"},
 	} {
 		p.Namespace, p.Name = "default", "p"
 		if f, ok := errors.AsType[*clusterparts.FieldError](p.Validate()); !ok || f.Path != path {

@@ -41,43 +41,47 @@ const (
 	Replace Concurrency = "Replace" // the old one is deleted
 )
 
-// Set is a number of pods made from one template. Each field names the kinds that it applies to; on another kind it is refused.
-// Its JSON form has at most 256 KiB, and durations in it are nanoseconds. A [Table] refuses a new duration below a millisecond, which
-// has most likely lost its unit.
+// Set is a number of pods made from one template. Each field names the kinds that it applies to; on another kind it is
+// refused. Its JSON form has at most 256 KiB, and durations in it are nanoseconds. A [Table] refuses a new duration
+// below a millisecond, which has most likely lost its unit.
 type Set struct {
 	// Kind cannot change while the row exists. Default Deployment.
 	Kind Kind `json:"kind,omitempty"`
 	// Labels and Annotations are those of the set itself in Kubernetes' API, and have no other effect. Default: none.
 	Labels      clusterparts.Labels `json:"labels,omitempty"`
 	Annotations map[string]string   `json:"annotations,omitempty"`
-	// Pod is the template. Any change of it replaces the pods, unless only [FromManifest] has read more of the same manifest.
-	// That of a Job cannot change.
+	// Pod is the template. Any change of it replaces the pods, unless only [FromManifest] has read more of the same
+	// manifest. That of a Job cannot change.
 	Pod Pod `json:"pod"`
-	// Paused keeps a Deployment from rolling out its template, a Job from running pods, and a CronJob from starting jobs.
+	// Paused keeps a Deployment from rolling out its template, a Job from running pods, and a CronJob from starting
+	// jobs.
 	Paused bool `json:"paused,omitempty"`
 
-	// Replicas is how many pods a Deployment or StatefulSet has, 0 to 1,000,000. With Autoscale it is the number to begin with.
+	// Replicas is how many pods a Deployment or StatefulSet has, 0 to 1,000,000. With Autoscale it is the number to
+	// begin with.
 	Replicas int `json:"replicas,omitempty"`
 	// Autoscale adjusts the number of pods of a Deployment or StatefulSet. Default: none.
 	Autoscale *Autoscale `json:"autoscale,omitempty"`
 
 	// Strategy applies to Deployment, StatefulSet and DaemonSet, as do the next six fields. Default RollingUpdate.
 	Strategy Strategy `json:"strategy,omitempty"`
-	// MaxSurge is how many extra pods a rolling update may have, and MaxUnavailable how many may be unavailable. If both are
-	// zero, a Deployment has 25 % of each, and the other kinds have one unavailable pod. A StatefulSet and a set of AtMostOne
-	// pods cannot surge. A DaemonSet uses only one of the two.
+	// MaxSurge is how many extra pods a rolling update may have, and MaxUnavailable how many may be unavailable. If
+	// both are zero, a Deployment has 25 % of each, and the other kinds have one unavailable pod. A StatefulSet and a
+	// set of AtMostOne pods cannot surge. A DaemonSet uses only one of the two.
 	MaxSurge       Amount `json:"maxSurge,omitempty"`
 	MaxUnavailable Amount `json:"maxUnavailable,omitempty"`
 	// MinReady is how long a pod must be ready to count as available. Default 0.
 	MinReady time.Duration `json:"minReady,omitempty"`
 	// History is how many earlier templates are stored for a rollback. Default 10; negative: none.
 	History int `json:"history,omitempty"`
-	// ProgressDeadline is how long a rollout may make no progress before its state is Stalled. It goes on all the same. A pod
-	// that becomes ready once more is no progress. Default 10 min, or twice MinReady if that is longer; negative: no limit.
+	// ProgressDeadline is how long a rollout may make no progress before its state is Stalled. It goes on all the same.
+	// A pod that becomes ready once more is no progress. Default 10 min, or twice MinReady if that is longer; negative:
+	// no limit.
 	ProgressDeadline time.Duration `json:"progressDeadline,omitempty"`
-	// RollOn names ConfigMaps and Secrets of the set's namespace, at most 100: "ConfigMap/app", "Secret/db". "ConfigMap/*" and "Secret/*"
-	// are those that the template has in an EnvFrom or a Volume. A change of their values replaces the pods, as a new template does.
-	// A deletion does not, nor does a change of this field. [Plan] ignores it. Default: none.
+	// RollOn names ConfigMaps and Secrets of the set's namespace, at most 100: "ConfigMap/app", "Secret/db".
+	// "ConfigMap/*" and "Secret/*" are those that the template has in an EnvFrom or a Volume. A change of their values
+	// replaces the pods, as a new template does. A deletion does not, nor does a change of this field. [Plan] ignores
+	// it. Default: none.
 	RollOn []string `json:"rollOn,omitempty"`
 
 	// Unordered lets a StatefulSet start and remove its pods all at once. Updates still go from the last to the first.
@@ -89,21 +93,23 @@ type Set struct {
 	// Claims are templates: for the claim "data", the pod db-0 of a StatefulSet gets the claim "data-db-0". They cannot
 	// change while the row exists.
 	Claims []Claim `json:"claims,omitempty"`
-	// DeleteClaimsWithSet and DeleteClaimsOnScaleDown delete those claims, with their data. By default they stay. A change
-	// applies to existing claims too, by the time that Wait returns. Once DeleteClaimsWithSet is off, [Table]'s Delete leaves them.
+	// DeleteClaimsWithSet and DeleteClaimsOnScaleDown delete those claims, with their data. By default they stay. A
+	// change applies to existing claims too, by the time that Wait returns. Once DeleteClaimsWithSet is off, [Table]'s
+	// Delete leaves them.
 	DeleteClaimsWithSet     bool `json:"deleteClaimsWithSet,omitempty"`
 	DeleteClaimsOnScaleDown bool `json:"deleteClaimsOnScaleDown,omitempty"`
 
-	// Completions is how many pods of a Job must succeed. With the default, 0, no pod is started after the first success, and
-	// the Job is complete when the others have ended too. Negative: none, so it is complete at once. It cannot change once
-	// the Job has ended, nor shrink with Indexed. This and the next seven fields also describe a CronJob's jobs.
+	// Completions is how many pods of a Job must succeed. With the default, 0, no pod is started after the first
+	// success, and the Job is complete when the others have ended too. Negative: none, so it is complete at once. It
+	// cannot change once the Job has ended, nor shrink with Indexed. This and the next seven fields also describe a
+	// CronJob's jobs.
 	Completions int `json:"completions,omitempty"`
 	// Parallelism is how many pods run at once. Default 1; negative: none.
 	Parallelism int `json:"parallelism,omitempty"`
 	// Indexed gives each completion an index from 0, in Origin.Index and in the variable JOB_COMPLETION_INDEX.
 	Indexed bool `json:"indexed,omitempty"`
-	// Retries is how many failures the Job survives (backoffLimit): failed pods and, with OnFailure, failed runs of the pods
-	// that have not finished. Default 0. A pod that moves has not failed.
+	// Retries is how many failures the Job survives (backoffLimit): failed pods and, with OnFailure, failed runs of the
+	// pods that have not finished. Default 0. A pod that moves has not failed.
 	Retries int `json:"retries,omitempty"`
 	// Backoff is the wait after a failed pod or run. It doubles with each failure in a row, up to 10 min. Default 10 s.
 	Backoff time.Duration `json:"backoff,omitempty"`
@@ -115,28 +121,30 @@ type Set struct {
 	// Policy has further rules for when the Job fails or succeeds. Default: none.
 	Policy *JobPolicy `json:"policy,omitempty"`
 
-	// Schedule is when a CronJob starts a job: five fields as in a crontab, "@hourly" and the like, or "@every 90s". Required.
-	// Sunday is 0 or 7. After a change of it or of TimeZone, only later times count. Unless it names every hour, a time that summer
-	// time skips comes right after the gap; one that comes twice counts once, unless it names every hour or its minutes begin with *.
+	// Schedule is when a CronJob starts a job: five fields as in a crontab, "@hourly" and the like, or "@every 90s".
+	// Required. Sunday is 0 or 7. After a change of it or of TimeZone, only later times count. Unless it names every
+	// hour, a time that summer time skips comes right after the gap; one that comes twice counts once, unless it names
+	// every hour or its minutes begin with *.
 	Schedule string `json:"schedule,omitempty"`
-	// TimeZone is the IANA name of the zone that Schedule is in. If a node may lack the zone database, import time/tzdata.
-	// Default UTC.
+	// TimeZone is the IANA name of the zone that Schedule is in. If a node may lack the zone database, import
+	// time/tzdata. Default UTC.
 	TimeZone string `json:"timeZone,omitempty"`
 	// Concurrency defaults to Allow.
 	Concurrency Concurrency `json:"concurrency,omitempty"`
-	// StartingDeadline is how late a job may start. Of several missed times only the last one counts. Default: no limit.
+	// StartingDeadline is how late a job may start. Of several missed times only the last one counts. Default: no
+	// limit.
 	StartingDeadline time.Duration `json:"startingDeadline,omitempty"`
 	// KeepSucceeded and KeepFailed are how many finished jobs stay. Default 3 and 1; negative: none.
 	KeepSucceeded int `json:"keepSucceeded,omitempty"`
 	KeepFailed    int `json:"keepFailed,omitempty"`
 
-	// Owner is any key of the store. A row of [Tables.Sets] is deleted when that key does not exist or, if OwnerCreated is not
-	// 0, was created at another revision. A CronJob sets both on its jobs. Default: none.
+	// Owner is any key of the store. A row of [Tables.Sets] is deleted when that key does not exist or, if OwnerCreated
+	// is not 0, was created at another revision. A CronJob sets both on its jobs. Default: none.
 	Owner        string             `json:"owner,omitempty"`
 	OwnerCreated raftstore.Revision `json:"ownerCreated,omitempty"`
 
-	// Manifest is the pod template as its author wrote it, if Pod is only a part of that. It counts as part of the template,
-	// and is stored once per [Revision], not in each pod. [FromManifest] sets it.
+	// Manifest is the pod template as its author wrote it, if Pod is only a part of that. It counts as part of the
+	// template, and is stored once per [Revision], not in each pod. [FromManifest] sets it.
 	Manifest json.RawMessage `json:"manifest,omitempty"`
 	// Unread names the fields of the source that the Set leaves out. [Status] repeats it.
 	Unread []string `json:"unread,omitempty"`

@@ -73,8 +73,8 @@ func (r *plan) startOrdinals(first, end int) bool {
 	return false
 }
 
-// replaceUnavailableOutdated deletes the outdated pods that do not serve, which needs no order and no room. The young ones do serve:
-// they go, the last first, only as far as the other unavailable pods leave room.
+// replaceUnavailableOutdated deletes the outdated pods that do not serve, which needs no order and no room. The young
+// ones do serve: they go, the last first, only as far as the other unavailable pods leave room.
 func (r *plan) replaceUnavailableOutdated(first, end int) {
 	if r.set.Strategy == OnDelete {
 		return
@@ -104,13 +104,15 @@ func (r *plan) replaceUnavailableOutdated(first, end int) {
 	}
 }
 
-// replaceIfBroken deletes an outdated pod that has never been available, or that crashes again and again while the current template
-// is under no suspicion. Otherwise a bad template would block the update that fixes it, and somebody would have to delete the pod.
+// replaceIfBroken deletes an outdated pod that has never been available, or that crashes again and again while the
+// current template is under no suspicion. Otherwise a bad template would block the update that fixes it, and somebody
+// would have to delete the pod.
 func (r *plan) replaceIfBroken(p *indexedPod) {
 	if !p.isActive() || p.Origin.Template == r.hash || r.set.Strategy == OnDelete {
 		return
 	}
-	if updated, available := r.pods.countTemplate(r.hash); r.pods.isUnproven(p) || p.keepsCrashing() && updated == available {
+	updated, available := r.pods.countTemplate(r.hash)
+	if r.pods.isUnproven(p) || p.keepsCrashing() && updated == available {
 		r.deletePod(p)
 	}
 }
@@ -142,7 +144,8 @@ func (r *plan) createOrdinal(n int) bool {
 	return true
 }
 
-// removeOrdinalsOutside deletes the pods that are no longer wanted, the last first, and reports whether the plan may go on.
+// removeOrdinalsOutside deletes the pods that are no longer wanted, the last first, and reports whether the plan may go
+// on.
 func (r *plan) removeOrdinalsOutside(first, end int) bool {
 	among := &r.pods.numbers
 	if r.set.Unordered {
@@ -154,7 +157,8 @@ func (r *plan) removeOrdinalsOutside(first, end int) bool {
 			continue
 		}
 		p := r.pods.byNumber[n]
-		if !r.set.Unordered && (!p.isActive() || !p.available && !r.pods.isUnproven(p) && n != r.firstUnavailableOrdinal()) {
+		if !r.set.Unordered && (!p.isActive() ||
+			!p.available && !r.pods.isUnproven(p) && n != r.firstUnavailableOrdinal()) {
 			r.status.Message = "waits for " + p.Name
 			return false
 		}
@@ -166,8 +170,9 @@ func (r *plan) removeOrdinalsOutside(first, end int) bool {
 	return true
 }
 
-// deleteClaimsOutside deletes the claims of the ordinals that are no longer wanted, from the outside in, once their pods are gone.
-// So a set that grows again before that keeps its data, and no claim is missed because its pod was missing at the time.
+// deleteClaimsOutside deletes the claims of the ordinals that are no longer wanted, from the outside in, once their
+// pods are gone. So a set that grows again before that keeps its data, and no claim is missed because its pod was
+// missing at the time.
 func (r *plan) deleteClaimsOutside(first, end int) {
 	claimed := &r.status.Memory.Claimed
 	if !r.set.DeleteClaimsOnScaleDown || len(r.set.Claims) == 0 {
@@ -213,7 +218,8 @@ func (r *plan) firstUnavailableOrdinal() int {
 
 // countSpareOrdinals returns how many more pods may be unavailable. It is negative if too many are.
 func (r *plan) countSpareOrdinals(first, end int) int {
-	return max(r.set.MaxUnavailable.resolve(end-first, false), 1) - (end - first - r.pods.available.countRange(first, end))
+	return max(r.set.MaxUnavailable.resolve(end-first, false), 1) -
+		(end - first - r.pods.available.countRange(first, end))
 }
 
 // updateOrdinals deletes outdated pods, the last first. They come back with the new template.

@@ -17,13 +17,14 @@ const (
 	Progressing State = "Progressing" // pods are being started, replaced or removed
 	Complete    State = "Complete"    // all pods are updated and available; a Job has succeeded; a CronJob is scheduled
 	Paused      State = "Paused"
-	Stalled     State = "Stalled"   // a rollout is past its ProgressDeadline; a schedule never comes; an autoscaler has no target
-	JobFailed   State = "JobFailed" // a Job has run out of retries or time, or was cancelled, for good
-	Invalid     State = "Invalid"   // the row does not describe a valid set; its last valid version stays in effect
+	// A rollout is past its ProgressDeadline; a schedule never comes; an autoscaler has no target.
+	Stalled   State = "Stalled"
+	JobFailed State = "JobFailed" // a Job has run out of retries or time, or was cancelled, for good
+	Invalid   State = "Invalid"   // the row does not describe a valid set; its last valid version stays in effect
 )
 
-// Status is what the controller knows of a set. It is also [Plan]'s memory. The stored numbers of pods and Message lag by up to
-// half a second, except when State changes.
+// Status is what the controller knows of a set. It is also [Plan]'s memory. The stored numbers of pods and Message lag
+// by up to half a second, except when State changes.
 type Status struct {
 	Kind     Kind               `json:"kind"`
 	Created  raftstore.Revision `json:"created,omitempty"`  // of the set's row
@@ -31,13 +32,15 @@ type Status struct {
 	Puts     uint64             `json:"puts,omitempty"`     // the KV.Version of the row at Observed
 	Owner    string             `json:"owner,omitempty"`    // Set.Owner
 	State    State              `json:"state"`
-	Message  string             `json:"message,omitempty"` // what it waits for or why it failed, and the reason of a pod in trouble
-	Unread   []string           `json:"unread,omitempty"`  // Set.Unread
+	// What it waits for or why it failed, and the reason of a pod in trouble.
+	Message string   `json:"message,omitempty"`
+	Unread  []string `json:"unread,omitempty"` // Set.Unread
 	// Cancelled means that [Table.Cancel] was called before the Job had ended or begun to fail. [Plan] then fails it.
 	Cancelled bool `json:"cancelled,omitempty"`
 	// Retirement is what [RetireTx] has asked for.
 	Retirement Retirement `json:"retirement,omitempty"`
-	// Reason is why a Job ends before all its completions: "Cancelled", or Kubernetes' word, such as "DeadlineExceeded" or "SuccessPolicy".
+	// Reason is why a Job ends before all its completions: "Cancelled", or Kubernetes' word, such as "DeadlineExceeded"
+	// or "SuccessPolicy".
 	Reason string `json:"reason,omitempty"`
 
 	Replicas int `json:"replicas"` // wanted: after autoscaling; the nodes of a DaemonSet; the completions of a Job
@@ -52,8 +55,8 @@ type Status struct {
 
 	// Jobs are those of a CronJob that run, at most 1,000: by name, the revision that created its row.
 	Jobs map[string]raftstore.Revision `json:"jobs,omitempty"`
-	// SucceededIndexes and FailedIndexes are those of an indexed Job, as in "0-3,7", at most 1,000 ranges each. An index fails only by
-	// JobPolicy.RetriesPerIndex.
+	// SucceededIndexes and FailedIndexes are those of an indexed Job, as in "0-3,7", at most 1,000 ranges each. An
+	// index fails only by JobPolicy.RetriesPerIndex.
 	SucceededIndexes string `json:"succeededIndexes,omitempty"`
 	FailedIndexes    string `json:"failedIndexes,omitempty"`
 
@@ -61,7 +64,8 @@ type Status struct {
 	Memory    Memory           `json:"memory,omitzero"`
 }
 
-// PodCounts are the numbers of a set's pods. A CronJob counts its jobs instead, and its last one as Troubled if that has failed.
+// PodCounts are the numbers of a set's pods. A CronJob counts its jobs instead, and its last one as Troubled if that
+// has failed.
 type PodCounts struct {
 	Active    int `json:"active"`    // neither finished nor being deleted
 	Updated   int `json:"updated"`   // active, with the current template
@@ -70,8 +74,9 @@ type PodCounts struct {
 	Stopping  int `json:"stopping,omitempty"`
 	Succeeded int `json:"succeeded,omitempty"`
 	Failed    int `json:"failed,omitempty"`
-	Pending   int `json:"pending,omitempty"`  // active, without a node
-	Troubled  int `json:"troubled,omitempty"` // active and not available, with a reason or after a restart; Message names one
+	Pending   int `json:"pending,omitempty"` // active, without a node
+	// Active and not available, with a reason or after a restart; Message names one.
+	Troubled int `json:"troubled,omitempty"`
 }
 
 // TemplateStatus is one version of a set's template. For a Deployment it is what Kubernetes has a ReplicaSet for.
@@ -80,8 +85,8 @@ type TemplateStatus struct {
 	Number   int    `json:"number"`             // counts the changes of the template, from 1
 	First    int    `json:"first,omitempty"`    // the Number that it had at first, if it has been current again since
 	Replicas int    `json:"replicas,omitempty"` // how many pods a Deployment wants of it now
-	// Written is, for a template from [FromManifest], a hash of what its owner wrote. Unlike Hash, it does not depend on how much
-	// of the manifest was understood.
+	// Written is, for a template from [FromManifest], a hash of what its owner wrote. Unlike Hash, it does not depend
+	// on how much of the manifest was understood.
 	Written string `json:"written,omitempty"`
 
 	Created time.Time `json:"created,omitzero"` // zero if an earlier release has first seen it
@@ -95,14 +100,17 @@ type TemplateStatus struct {
 type Memory struct {
 	Ceiling int    `json:"ceiling,omitempty"` // Deployment: the replicas and the surge that Templates were sized for
 	Settled string `json:"settled,omitempty"` // StatefulSet: the template that was last rolled out completely
-	Claimed [2]int `json:"claimed,omitzero"`  // with DeleteClaimsOnScaleDown: the ordinals from the first to before the second may have claims
+	// With DeleteClaimsOnScaleDown: the ordinals from the first to before the second may have claims.
+	Claimed [2]int `json:"claimed,omitzero"`
 
 	Claims []string `json:"claims,omitempty"` // StatefulSet: the names of Set.Claims, sorted
-	Peak   [2]int   `json:"peak,omitzero"`    // the most pods that were ready, and available, since the rollout's last step
+	// The most pods that were ready, and available, since the rollout's last step.
+	Peak [2]int `json:"peak,omitzero"`
 
 	Numbered int `json:"numbered,omitempty"` // with a Set.Manifest: pods have had the numbers below this
 
-	Autoscaler string `json:"autoscaler,omitempty"` // the key of the manifest that scales it, or did until it named another
+	// The key of the manifest that scales it, or did until it named another.
+	Autoscaler string `json:"autoscaler,omitempty"`
 
 	// For Set.RollOn: the versions last seen, by kind/name, and how often they have changed.
 	Config        map[string]string `json:"config,omitempty"`
@@ -124,7 +132,8 @@ type Memory struct {
 	Unscaled        string       `json:"unscaled,omitempty"`
 	Recommendations []TimedCount `json:"recommendations,omitempty"`
 	Scalings        []TimedCount `json:"scalings,omitempty"` // pods added; negative: removed
-	Current         []Target     `json:"current,omitempty"`  // the metrics that had a reading, as the targets that they would just meet
+	// The metrics that had a reading, as the targets that they would just meet.
+	Current []Target `json:"current,omitempty"`
 }
 
 // TimedCount is a number of pods at a time.
@@ -137,11 +146,13 @@ func (s Status) clone() Status {
 	s.Templates = slices.Clone(s.Templates)
 	m := &s.Memory
 	m.IndexFailures = maps.Clone(m.IndexFailures)
-	m.Indexes, m.Recommendations, m.Scalings = slices.Clone(m.Indexes), slices.Clone(m.Recommendations), slices.Clone(m.Scalings)
+	m.Indexes, m.Recommendations, m.Scalings =
+		slices.Clone(m.Indexes), slices.Clone(m.Recommendations), slices.Clone(m.Scalings)
 	return s
 }
 
-// rewindTo takes the times that lie in the future for now. They are from a clock that was ahead, and nothing is to wait for them.
+// rewindTo takes the times that lie in the future for now. They are from a clock that was ahead, and nothing is to wait
+// for them.
 func (s *Status) rewindTo(now time.Time) {
 	m := &s.Memory
 	rewind := func(t *time.Time) {

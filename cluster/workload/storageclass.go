@@ -25,29 +25,34 @@ const (
 const (
 	// SizedClass needs no row. It has the LoopDriver, and is Expandable.
 	SizedClass = "local-sized"
-	// NoClass, as a Claim's Class, asks for a volume without a class, even if there is a default class. In a manifest it is "".
+	// NoClass, as a Claim's Class, asks for a volume without a class, even if there is a default class. In a manifest
+	// it is "".
 	NoClass = "-"
 )
 
 // directoryProvisioners are those of small Kubernetes distributions, which make a directory too.
 var directoryProvisioners = []string{
-	"", "k8s.io/minikube-hostpath", "rancher.io/local-path", "docker.io/hostpath", "microk8s.io/hostpath", "kubernetes.io/host-path",
+	"", "k8s.io/minikube-hostpath", "rancher.io/local-path", "docker.io/hostpath", "microk8s.io/hostpath",
+	"kubernetes.io/host-path",
 }
 
 func isBuiltIn(driver string) bool { return driver == DirectoryDriver || driver == LoopDriver }
 
-// StorageClass says how claims get their volumes. A change applies to claims that have none yet; Expandable applies to all.
+// StorageClass says how claims get their volumes. A change applies to claims that have none yet; Expandable applies to
+// all.
 type StorageClass struct {
 	Name string `json:"name,omitempty"` // default: the row's key
 	// Default makes it the class of claims that name none. Of several, the first by name counts.
 	Default bool `json:"default,omitempty"`
-	// Provisioner makes a volume when none is Available: [DirectoryDriver], [LoopDriver], [NoProvisioner] or the name of a CSI driver.
-	// Default: DirectoryDriver, which also stands in for the host-path provisioners of minikube, k3s, Docker Desktop and MicroK8s.
+	// Provisioner makes a volume when none is Available: [DirectoryDriver], [LoopDriver], [NoProvisioner] or the name
+	// of a CSI driver. Default: DirectoryDriver, which also stands in for the host-path provisioners of minikube, k3s,
+	// Docker Desktop and MicroK8s.
 	Provisioner string `json:"provisioner,omitempty"`
 	// Parameters and MountOptions are for a CSI driver.
 	Parameters   map[string]string `json:"parameters,omitempty"`
 	MountOptions []string          `json:"mountOptions,omitempty"`
-	// Immediate binds a claim at once. Default: when its first pod is placed (WaitForFirstConsumer). The built-in drivers always wait.
+	// Immediate binds a claim at once. Default: when its first pod is placed (WaitForFirstConsumer). The built-in
+	// drivers always wait.
 	Immediate bool `json:"immediate,omitempty"`
 	// Retain keeps a volume with its data when its claim is deleted. Default: both are deleted.
 	Retain bool `json:"retain,omitempty"`
@@ -75,7 +80,12 @@ func (c StorageClass) isCSI() bool { return c.driver() != "" && !isBuiltIn(c.dri
 
 // ForScheduler returns the class as package scheduler sees it.
 func (c StorageClass) ForScheduler() scheduler.StorageClass {
-	out := scheduler.StorageClass{Name: c.Name, Late: !c.Immediate || isBuiltIn(c.driver()), Driver: c.driver(), Nodes: c.Nodes}
+	out := scheduler.StorageClass{
+		Name:   c.Name,
+		Late:   !c.Immediate || isBuiltIn(c.driver()),
+		Driver: c.driver(),
+		Nodes:  c.Nodes,
+	}
 	if c.isCSI() {
 		out.Nodes = narrowTerms(c.Nodes, hasDriver(c.Provisioner))
 	}

@@ -48,17 +48,27 @@ type Tables struct {
 	Routes *table.Table[Route]
 }
 
-// NewTables returns the tables of a store. It does no I/O. log gets a line for each row that cannot be decoded, and may be nil.
+// NewTables returns the tables of a store. It does no I/O. log gets a line for each row that cannot be decoded, and may
+// be nil.
 func NewTables(store *raftstore.Store, log *slog.Logger) Tables { return NewTablesOn(store, log) }
 
 // NewTablesOn is [NewTables] for any store, such as a client.
 func NewTablesOn(store table.Store, log *slog.Logger) Tables {
-	claims := &Claims{Table: table.NewOn[Claim](store, claimPrefix), store: store, raw: table.NewOn[Claim](store, claimPrefix)}
+	claims := &Claims{
+		Table: table.NewOn[Claim](store, claimPrefix),
+		store: store,
+		raw:   table.NewOn[Claim](store, claimPrefix),
+	}
 	claims.volumes = newPersistentVolumes(store, log)
 	t := Tables{
-		Pods: newPods(store, claims, log), Sets: setOwner().TableOn(store), Manifests: manifestOwner().TableOn(store),
-		Budgets: table.NewOn[Budget](store, budgetPrefix), Claims: claims,
-		PersistentVolumes: claims.volumes, StorageClasses: table.NewOn[StorageClass](store, classPrefix), Routes: table.NewOn[Route](store, routePrefix),
+		Pods:              newPods(store, claims, log),
+		Sets:              setOwner().TableOn(store),
+		Manifests:         manifestOwner().TableOn(store),
+		Budgets:           table.NewOn[Budget](store, budgetPrefix),
+		Claims:            claims,
+		PersistentVolumes: claims.volumes,
+		StorageClasses:    table.NewOn[StorageClass](store, classPrefix),
+		Routes:            table.NewOn[Route](store, routePrefix),
 	}
 	admitSet := t.Sets.Admit
 	t.Sets.Admit = func(tx *raftstore.Tx, key string, old, s *Set) error {
@@ -78,7 +88,8 @@ func setOwner() Owner[Set] {
 		Prefix: setPrefix, Set: func(s Set) (Set, error) { return s, nil },
 		checkKey: func(key string, _ Set) error {
 			if strings.Count(key, "/") != 1 {
-				return fieldError("Set", key, "key", fmt.Sprintf("is %q; must be namespace/name, such as %q", key, splitSetKey(key)))
+				return fieldError("Set", key, "key", fmt.Sprintf("is %q; must be namespace/name, such as %q",
+					key, splitSetKey(key)))
 			}
 			return nil
 		},

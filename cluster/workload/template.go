@@ -13,9 +13,9 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// Pods are replaced when their owner has written another template, and not when a later reader makes more of the same manifest.
-// So a template has two hashes. The one of its content names it when it first appears. The one of what was written finds that
-// name again.
+// Pods are replaced when their owner has written another template, and not when a later reader makes more of the same
+// manifest. So a template has two hashes. The one of its content names it when it first appears. The one of what was
+// written finds that name again.
 
 // conversion is what FromManifest has made of a pod template, before its caller could change anything.
 type conversion struct {
@@ -37,7 +37,8 @@ func (s *Set) nearMisses() []manifest.Fault {
 	return s.converted.nearMisses
 }
 
-// templateHash is the hash of the template's content. Stored pods carry it, so the result for a given Set must never change.
+// templateHash is the hash of the template's content. Stored pods carry it, so the result for a given Set must never
+// change.
 func (s *Set) templateHash() string {
 	p := s.Pod
 	if s.Manifest != nil { // it has the name, and leaders of earlier releases should find the same hash
@@ -50,8 +51,9 @@ func (s *Set) templateHash() string {
 	return shortHash(template, 10)
 }
 
-// writtenHash is the hash of a manifest's template and of the changes made to its pod since it was read. It is "" for a Set that
-// is not known to come from a manifest, whose whole content was written. The result for a given manifest must never change.
+// writtenHash is the hash of a manifest's template and of the changes made to its pod since it was read. It is "" for a
+// Set that is not known to come from a manifest, whose whole content was written. The result for a given manifest must
+// never change.
 func (s *Set) writtenHash() string {
 	if s.converted == nil || !bytes.Equal(s.converted.template, s.Manifest) {
 		return ""
@@ -118,7 +120,8 @@ func (c *ownerController) recoverWrittenHashes(ctx context.Context, m *managedSe
 		if t.Written != "" {
 			continue
 		}
-		if r, err := readRevision(ctx, c.Store, m.owner, t.Hash); err == nil { // a local read fails only when the controller ends
+		if r, err := readRevision(ctx, c.Store, m.owner, t.Hash); err == nil {
+			// A local read fails only when the controller ends.
 			if s, ok := c.rereadRevision(m, t, r); ok {
 				m.status.Templates[i].Written = s.writtenHash()
 			}
@@ -126,8 +129,8 @@ func (c *ownerController) recoverWrittenHashes(ctx context.Context, m *managedSe
 	}
 }
 
-// rereadRevision converts the row of a revision with today's reader. It reports whether that gives the revision's template,
-// which it need not if the application has changed its Owner.Set.
+// rereadRevision converts the row of a revision with today's reader. It reports whether that gives the revision's
+// template, which it need not if the application has changed its Owner.Set.
 func (c *ownerController) rereadRevision(m *managedSet, t TemplateStatus, r Revision) (Set, bool) {
 	if r.Manifest == nil {
 		return Set{}, false
@@ -153,10 +156,11 @@ func (s *Set) onlyReadsMoreThan(earlier Pod) bool {
 	return true
 }
 
-// keepStoredReading is for a row of Tables.Sets that a release with only the first reading has stored, and that is put again from the
-// same manifest. Such a row counts field by field, so the whole reading would replace its pods.
+// keepStoredReading is for a row of Tables.Sets that a release with only the first reading has stored, and that is put
+// again from the same manifest. Such a row counts field by field, so the whole reading would replace its pods.
 func keepStoredReading(stored, s *Set) {
-	if stored == nil || s == nil || stored.Pod.Container != "" || s.writtenHash() == "" || !bytes.Equal(stored.Manifest, s.Manifest) {
+	if stored == nil || s == nil || stored.Pod.Container != "" || s.writtenHash() == "" ||
+		!bytes.Equal(stored.Manifest, s.Manifest) {
 		return
 	}
 	asRead := s.converted.first

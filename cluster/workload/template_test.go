@@ -29,12 +29,14 @@ func manifestWithSlips(kind, spec, image string) string {
   volumes: [{name: tmp, emptyDir: {}}, {name: conf, configMap: {name: conf, defaultMode: 420, optional: false}}]`,
 		"image: "+image+`, args: [serve], envFrom: [{secretRef: {name: s}}], volumeMounts: [{name: tmp, mountPath: /tmp}], volumeMount: [a],
   env: [{name: A, value: a}, {name: KEY, valueFrom: {configMapKeyRef: {name: conf, key: k}}}], readinessProbe: {grpc: {port: 81}}`)
-	return strings.Replace(text, "{grpc: {port: 81}}}", "{grpc: {port: 81}}}, {name: proxy, image: proxy, ports: [{containerPort: 9}]}", 1)
+	return strings.Replace(text, "{grpc: {port: 81}}}",
+		"{grpc: {port: 81}}}, {name: proxy, image: proxy, ports: [{containerPort: 9}]}", 1)
 }
 
 // If a value here changes, an upgrade replaces pods or refuses stored rows. Mend the code, never the value.
 func TestTemplateHashesNeverChange(t *testing.T) {
-	// These change when a new field, here or in a type of another package, is not left out of the JSON while it is empty.
+	// These change when a new field, here or in a type of another package, is not left out of the JSON while it is
+	// empty.
 	for want, set := range map[string]Set{"78c4918680": {}, "a02101ad09": {Pod: fullTemplate()}} {
 		if got := set.templateHash(); got != want || set.Validate() != nil {
 			t.Errorf("%s, want %s; %v", got, want, set.Validate())
@@ -72,7 +74,8 @@ func readAsReleased(data json.RawMessage) (Set, error) {
 
 // learnMore fills in a field that the reader never sets, and adds to one that it does.
 func learnMore(p *Pod) {
-	p.Data, p.Env = json.RawMessage(`{"volumes":["tmp","conf"],"containers":["proxy"]}`), withEntry(p.Env, "KEY", "from conf")
+	p.Data, p.Env = json.RawMessage(`{"volumes":["tmp","conf"],"containers":["proxy"]}`), withEntry(p.Env, "KEY",
+		"from conf")
 }
 
 // readMore stands for a later version of the reader. With revise, it also reads a field in another way.
@@ -140,7 +143,10 @@ func (l *upgradeLab) startLeading(read readFunc) {
 	l.stepDown()
 	manifests, owner := manifestOwner(), manifestOwner()
 	owner.Prefix, owner.Set = l.prefix, read
-	cfg := Config{Store: l.store, Nodes: clusterparts.Of(scheduler.Node.Key, scheduler.Node{Name: "n1"}, scheduler.Node{Name: "n2"})}
+	cfg := Config{
+		Store: l.store,
+		Nodes: clusterparts.Of(scheduler.Node.Key, scheduler.Node{Name: "n1"}, scheduler.Node{Name: "n2"}),
+	}
 	if l.prefix == manifestPrefix {
 		manifests = owner
 	} else {
@@ -177,7 +183,9 @@ func (l *upgradeLab) settle() (pods []Pod) {
 			case p.Status.Node == "":
 				l.check(l.Pods.Bind(l.Context(), scheduler.Placement{Pod: scheduler.ParseRef(row.Key), Node: "n1"}))
 			case !p.Status.Ready:
-				l.check(l.Pods.Report(l.Context(), &p, func(s *PodStatus) { s.Phase, s.Ready, s.ReadySince = Running, true, time.Now() }))
+				l.check(l.Pods.Report(l.Context(), &p, func(s *PodStatus) {
+					s.Phase, s.Ready, s.ReadySince = Running, true, time.Now()
+				}))
 			default:
 				continue
 			}
@@ -214,7 +222,10 @@ func (l *upgradeLab) expectReplaced(after string, old []Pod) []Pod {
 
 func TestAReaderThatUnderstandsMoreReplacesNoPod(t *testing.T) {
 	for kind, spec := range map[string]string{
-		"Deployment": "replicas: 2", "StatefulSet": "replicas: 2, serviceName: db", "DaemonSet": "", "Job": "parallelism: 2",
+		"Deployment":  "replicas: 2",
+		"StatefulSet": "replicas: 2, serviceName: db",
+		"DaemonSet":   "",
+		"Job":         "parallelism: 2",
 	} {
 		for name, first := range map[string]readFunc{"released": readAsReleased, "present": FromManifest} {
 			test := func(l *upgradeLab, earlier, present, later readFunc) {
@@ -225,7 +236,8 @@ func TestAReaderThatUnderstandsMoreReplacesNoPod(t *testing.T) {
 				if kind != "Job" {
 					image, pods = "web:2", l.put(kind, spec, "web:2")
 				}
-				for i, read := range []readFunc{later, earlier, present, later} { // leaders of a cluster that is being upgraded
+				for i, read := range []readFunc{later, earlier, present, later} {
+					// Leaders of a cluster that is being upgraded.
 					l.leadWith(read)
 					l.expectKept(fmt.Sprint("leader ", i), pods)
 					l.put(kind, spec, image)
@@ -251,9 +263,12 @@ func TestAReaderThatUnderstandsMoreReplacesNoPod(t *testing.T) {
 				l.leadWith(present)
 				l.expectKept("a return to the present reader", pods)
 			}
-			inUpgradeLab(t, kind+"/"+name+"/manifests", manifestPrefix, func(l *upgradeLab) { test(l, first, FromManifest, readMore(true)) })
+			inUpgradeLab(t, kind+"/"+name+"/manifests", manifestPrefix, func(l *upgradeLab) {
+				test(l, first, FromManifest, readMore(true))
+			})
 			inUpgradeLab(t, kind+"/"+name+"/own rows", "/apps/", func(l *upgradeLab) {
-				test(l, editAfter(first, "B", "b"), editAfter(FromManifest, "B", "b"), editAfter(readMore(false), "B", "b"))
+				test(l, editAfter(first, "B", "b"), editAfter(FromManifest, "B", "b"),
+					editAfter(readMore(false), "B", "b"))
 			})
 		}
 	}
@@ -332,7 +347,9 @@ func TestTheSamePodManifestReplacesNoPod(t *testing.T) {
 				return p, unread, err
 			}
 			put := func(data json.RawMessage) Pod {
-				l.check(l.store.Update(l.Context(), func(tx *raftstore.Tx) error { return l.Pods.putManifestTx(tx, data, c.previous, readMore) }))
+				l.check(l.store.Update(l.Context(), func(tx *raftstore.Tx) error {
+					return l.Pods.putManifestTx(tx, data, c.previous, readMore)
+				}))
 				return l.settle()[0]
 			}
 			stored, _, err := readPodManifest(first, c.previous != nil)
@@ -344,10 +361,12 @@ func TestTheSamePodManifestReplacesNoPod(t *testing.T) {
 			pods := l.settle()
 			put(first)
 			l.expectKept("the same manifest", pods)
-			if p := put(text("b", "image: web")); p.Labels["a"] != "b" || p.Status.Placement != pods[0].Status.Placement {
+			p := put(text("b", "image: web"))
+			if p.Labels["a"] != "b" || p.Status.Placement != pods[0].Status.Placement {
 				l.Errorf("with another label: %+v", p)
 			}
-			if p := put(text("b", "image: web, env: [{name: B, value: b}]")); p.Data == nil || p.Status.Placement == pods[0].Status.Placement {
+			if p := put(text("b", "image: web, env: [{name: B, value: b}]")); p.Data == nil ||
+				p.Status.Placement == pods[0].Status.Placement {
 				l.Errorf("with a further variable: %+v", p)
 			}
 		})
@@ -361,7 +380,8 @@ func TestNearMissesAreRefusedUnlessTheyAreStored(t *testing.T) {
 	} {
 		inUpgradeLab(t, path, manifestPrefix, func(l *upgradeLab) {
 			const key = "Deployment/default/web"
-			_, _, err := PodFromManifest(yamlToJSON(l, "{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {containers: [{name: c}], "+pod+"}}"))
+			_, _, err := PodFromManifest(yamlToJSON(l,
+				"{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {containers: [{name: c}], "+pod+"}}"))
 			if f, ok := errors.AsType[*clusterparts.FieldError](err); !ok || f.Path != "spec."+path {
 				l.Errorf("in a pod: %v", err)
 			}
@@ -382,7 +402,13 @@ func TestNearMissesAreRefusedUnlessTheyAreStored(t *testing.T) {
 
 func TestObjectsOfDeletedKeysAreCollected(t *testing.T) {
 	inUpgradeLab(t, "bare store", manifestPrefix, func(l *upgradeLab) {
-		for _, key := range []string{"/a/kept", "/a/deleted", schema.ObjectKey("/a/kept"), schema.ObjectKey("/a/deleted"), schema.ObjectKey("/a/deleted before")} {
+		for _, key := range []string{
+			"/a/kept",
+			"/a/deleted",
+			schema.ObjectKey("/a/kept"),
+			schema.ObjectKey("/a/deleted"),
+			schema.ObjectKey("/a/deleted before"),
+		} {
 			l.check(l.store.Put(l.Context(), key, []byte("{}")))
 		}
 		l.leadWith(FromManifest)
@@ -401,7 +427,8 @@ func TestAStoredRowWithFaultsThatWereNotReadRunsOn(t *testing.T) {
 	inUpgradeLab(t, "", manifestPrefix, func(l *upgradeLab) {
 		const key = "Deployment/default/web"
 		faulty := func(spec string) json.RawMessage {
-			return yamlToJSON(l, manifestText("Deployment", spec, "", "image: web, volumeMounts: [{name: missing, mountPath: /a}]"))
+			return yamlToJSON(l, manifestText("Deployment", spec, "",
+				"image: web, volumeMounts: [{name: missing, mountPath: /a}]"))
 		}
 		l.leadWith(readAsReleased)
 		l.check(l.rows.Put(l.Context(), key, faulty("")))
@@ -414,7 +441,8 @@ func TestAStoredRowWithFaultsThatWereNotReadRunsOn(t *testing.T) {
 			l.Errorf("it was scaled to %d", len(pods))
 		}
 		l.check(l.rows.Delete(l.Context(), key))
-		if _, err := l.rows.Put(l.Context(), key, faulty("")); !slices.Equal(listFaultPaths(err), []string{"spec.template.spec.containers[0].volumeMounts[0].name"}) {
+		_, err := l.rows.Put(l.Context(), key, faulty(""))
+		if !slices.Equal(listFaultPaths(err), []string{"spec.template.spec.containers[0].volumeMounts[0].name"}) {
 			l.Errorf("as a new row: %v", err)
 		}
 	})

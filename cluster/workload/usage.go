@@ -9,15 +9,16 @@ import (
 	"time"
 )
 
-// Usage is what a running pod takes of its node, with all its containers, as its runner measures it. It is never stored.
+// Usage is what a running pod takes of its node, with all its containers, as its runner measures it. It is never
+// stored.
 type Usage struct {
 	Pod       string `json:"pod"` // namespace/name
 	Node      string `json:"node"`
 	Placement uint64 `json:"placement"` // as in PodStatus
 	// Memory is the bytes that the kernel cannot take back, so without cached files.
 	Memory int64 `json:"memory"`
-	// CPU is the average in millicores over Window, which is about 15 s for a pod that is asked for regularly, and at least half a
-	// second. If Window is 0, CPU is not known: a container has just started or ended.
+	// CPU is the average in millicores over Window, which is about 15 s for a pod that is asked for regularly, and at
+	// least half a second. If Window is 0, CPU is not known: a container has just started or ended.
 	CPU    int64         `json:"cpu"`
 	Window time.Duration `json:"window"`
 }
@@ -27,7 +28,9 @@ func isMeasurable(metric string) bool { return metric == "cpu" || metric == "mem
 func (t Target) isMeasured() bool { return (t.Measured || t.Utilization > 0) && isMeasurable(t.Metric) }
 
 func (v *validator) checkTarget(path string, t Target) {
-	given := slices.DeleteFunc([]float64{t.PerPod, t.Value, float64(t.Utilization)}, func(x float64) bool { return x == 0 })
+	given := slices.DeleteFunc([]float64{t.PerPod, t.Value, float64(t.Utilization)}, func(x float64) bool {
+		return x == 0
+	})
 	if len(given) != 1 || !(given[0] > 0) {
 		v.Add(path, "must have one of perPod, value and utilization, above 0")
 	}
@@ -40,7 +43,8 @@ func (v *validator) checkTarget(path string, t Target) {
 func (v *validator) checkRequestsForTargets(s *Set) {
 	for i, t := range s.Autoscale.Targets {
 		if t.Utilization > 0 && s.Pod.Requests[t.Metric] <= 0 {
-			v.Addf(fmt.Sprintf("autoscale.targets[%d].utilization", i), "needs a request for %.70s in pod.requests", t.Metric)
+			v.Addf(fmt.Sprintf("autoscale.targets[%d].utilization", i), "needs a request for %.70s in pod.requests",
+				t.Metric)
 		}
 	}
 }

@@ -70,8 +70,8 @@ func (v *validator) checkOwner(path, owner string) {
 	}
 }
 
-// Validate returns nil, or an error that joins a *clusterparts.FieldError for each invalid field. Those of placement have
-// Kubernetes' paths.
+// Validate returns nil, or an error that joins a *clusterparts.FieldError for each invalid field. Those of placement
+// have Kubernetes' paths.
 func (p Pod) Validate() error {
 	v := newValidator("Pod", p.Key())
 	v.Check("namespace", manifest.DNSLabel(p.Namespace))
@@ -107,7 +107,8 @@ func (v *validator) checkPodSpec(prefix string, p Pod) {
 	}
 	v.checkEnv(prefix, p.Env)
 	for _, name := range slices.Sorted(maps.Keys(p.Limits)) {
-		if limit := p.Limits[name]; limit < 0 || limit < p.Requests[name] && len(p.Init)+len(p.Containers) == 0 { // Requests are those of all
+		if limit := p.Limits[name]; limit < 0 || limit < p.Requests[name] && len(p.Init)+len(p.Containers) == 0 {
+			// Requests are those of all.
 			v.Addf(prefix+"limits["+name+"]", "is %d; must be at least the request, %d", limit, p.Requests[name])
 		}
 	}
@@ -199,8 +200,10 @@ func validateSet(key string, s *Set) error {
 	if len(ref.Name) > limit {
 		v.Addf("name", "has %d characters; must have at most %d", len(ref.Name), limit)
 	}
-	if s.Pod.Service != "" && s.Kind != StatefulSet && (len(ref.Name) > 48 || s.Kind == CronJob || strings.Contains(ref.Name, ".")) {
-		v.Add("pod.service", "needs pod names that are DNS labels: a set's name of at most 48 characters without a dot, and no CronJob")
+	if s.Pod.Service != "" && s.Kind != StatefulSet &&
+		(len(ref.Name) > 48 || s.Kind == CronJob || strings.Contains(ref.Name, ".")) {
+		v.Add("pod.service",
+			"needs pod names that are DNS labels: a set's name of at most 48 characters without a dot, and no CronJob")
 	}
 	v.checkSet(s)
 	return v.Err()
@@ -208,7 +211,9 @@ func validateSet(key string, s *Set) error {
 
 func (v *validator) checkSet(s *Set) {
 	checkOneOf(v, "kind", s.Kind, Deployment, StatefulSet, DaemonSet, Job, CronJob)
-	if p := s.Pod; p.Namespace != "" || p.Name != "" || p.Owner != "" || p.Origin != (Origin{}) || !p.Status.Created.IsZero() || p.Status.Node != "" {
+	p := s.Pod
+	if p.Namespace != "" || p.Name != "" || p.Owner != "" || p.Origin != (Origin{}) || !p.Status.Created.IsZero() ||
+		p.Status.Node != "" {
 		v.Add("pod", "is a template; must have no namespace, name, owner, origin or status")
 	}
 	v.checkPodSpec("pod.", s.Pod)
@@ -227,7 +232,11 @@ func (v *validator) checkSet(s *Set) {
 		checkRange(v, path, n, 0, maxPods)
 	}
 	for path, d := range map[string]time.Duration{
-		"minReady": s.MinReady, "backoff": s.Backoff, "deadline": s.Deadline, "ttl": s.TTL, "startingDeadline": s.StartingDeadline,
+		"minReady":         s.MinReady,
+		"backoff":          s.Backoff,
+		"deadline":         s.Deadline,
+		"ttl":              s.TTL,
+		"startingDeadline": s.StartingDeadline,
 		"progressDeadline": max(s.ProgressDeadline, 0),
 	} {
 		v.checkDuration(path, d)
@@ -262,23 +271,44 @@ func (v *validator) checkFieldsFitKind(s *Set) {
 		}
 	}
 	onlyFor([]Kind{Deployment, Job, CronJob}, map[string]bool{"paused": s.Paused})
-	onlyFor([]Kind{Deployment, StatefulSet}, map[string]bool{"replicas": s.Replicas != 0, "autoscale": s.Autoscale != nil})
+	onlyFor([]Kind{Deployment, StatefulSet}, map[string]bool{
+		"replicas":  s.Replicas != 0,
+		"autoscale": s.Autoscale != nil,
+	})
 	onlyFor([]Kind{Deployment, DaemonSet}, map[string]bool{"maxSurge": s.MaxSurge != 0})
 	onlyFor([]Kind{Deployment, StatefulSet, DaemonSet}, map[string]bool{
-		"strategy": s.Strategy != "", "maxUnavailable": s.MaxUnavailable != 0, "minReady": s.MinReady != 0, "history": s.History != 0,
-		"progressDeadline": s.ProgressDeadline != 0, "rollOn": len(s.RollOn) > 0,
+		"strategy":         s.Strategy != "",
+		"maxUnavailable":   s.MaxUnavailable != 0,
+		"minReady":         s.MinReady != 0,
+		"history":          s.History != 0,
+		"progressDeadline": s.ProgressDeadline != 0,
+		"rollOn":           len(s.RollOn) > 0,
 	})
 	onlyFor([]Kind{StatefulSet}, map[string]bool{
-		"unordered": s.Unordered, "partition": s.Partition != 0, "firstOrdinal": s.FirstOrdinal != 0, "claims": len(s.Claims) > 0,
-		"deleteClaimsWithSet": s.DeleteClaimsWithSet, "deleteClaimsOnScaleDown": s.DeleteClaimsOnScaleDown,
+		"unordered":               s.Unordered,
+		"partition":               s.Partition != 0,
+		"firstOrdinal":            s.FirstOrdinal != 0,
+		"claims":                  len(s.Claims) > 0,
+		"deleteClaimsWithSet":     s.DeleteClaimsWithSet,
+		"deleteClaimsOnScaleDown": s.DeleteClaimsOnScaleDown,
 	})
 	onlyFor([]Kind{Job, CronJob}, map[string]bool{
-		"completions": s.Completions != 0, "parallelism": s.Parallelism != 0, "indexed": s.Indexed, "retries": s.Retries != 0,
-		"backoff": s.Backoff != 0, "deadline": s.Deadline != 0, "ttl": s.TTL != 0, "policy": s.Policy != nil,
+		"completions": s.Completions != 0,
+		"parallelism": s.Parallelism != 0,
+		"indexed":     s.Indexed,
+		"retries":     s.Retries != 0,
+		"backoff":     s.Backoff != 0,
+		"deadline":    s.Deadline != 0,
+		"ttl":         s.TTL != 0,
+		"policy":      s.Policy != nil,
 	})
 	onlyFor([]Kind{CronJob}, map[string]bool{
-		"schedule": s.Schedule != "", "timeZone": s.TimeZone != "", "concurrency": s.Concurrency != "",
-		"startingDeadline": s.StartingDeadline != 0, "keepSucceeded": s.KeepSucceeded != 0, "keepFailed": s.KeepFailed != 0,
+		"schedule":         s.Schedule != "",
+		"timeZone":         s.TimeZone != "",
+		"concurrency":      s.Concurrency != "",
+		"startingDeadline": s.StartingDeadline != 0,
+		"keepSucceeded":    s.KeepSucceeded != 0,
+		"keepFailed":       s.KeepFailed != 0,
 	})
 }
 

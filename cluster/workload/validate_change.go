@@ -12,7 +12,8 @@ import (
 
 // The rules in this file hold for writes only. A stored row that breaks them stays valid, and can be put again.
 
-// checkChange checks a set against its stored version. ended reports whether that is a Job that has ended or is failing.
+// checkChange checks a set against its stored version. ended reports whether that is a Job that has ended or is
+// failing.
 func (v *validator) checkChange(before, s *Set, isManifest bool, ended func() bool) {
 	refuse := func(field, inManifest, reason string) {
 		if isManifest {
@@ -28,7 +29,8 @@ func (v *validator) checkChange(before, s *Set, isManifest bool, ended func() bo
 		refuse("claims", "spec.volumeClaimTemplates", claimsCannotChange)
 	}
 	if before.Autoscale != nil && s.Autoscale == nil && s.Replicas == 0 && s.DeleteClaimsOnScaleDown {
-		v.Add("replicas", "is required when autoscale is removed: with 0, deleteClaimsOnScaleDown would delete all claims")
+		v.Add("replicas",
+			"is required when autoscale is removed: with 0, deleteClaimsOnScaleDown would delete all claims")
 	}
 	if s.Kind != Job {
 		return
@@ -81,7 +83,12 @@ func checkPodUnits(old, p *Pod) error {
 }
 
 func (p *Pod) listDurations(prefix string) durations {
-	all := durations{prefix + "backoff": p.Backoff, prefix + "grace": p.Grace, prefix + "stopDelay": p.StopDelay, prefix + "deadline": p.Deadline}
+	all := durations{
+		prefix + "backoff":   p.Backoff,
+		prefix + "grace":     p.Grace,
+		prefix + "stopDelay": p.StopDelay,
+		prefix + "deadline":  p.Deadline,
+	}
 	for name, probe := range map[string]*Probe{"readiness": p.Readiness, "liveness": p.Liveness, "startup": p.Startup} {
 		if path := prefix + name; probe != nil {
 			all[path+".delay"], all[path+".period"], all[path+".timeout"] = probe.Delay, probe.Period, probe.Timeout
@@ -93,11 +100,17 @@ func (p *Pod) listDurations(prefix string) durations {
 func (s *Set) listDurations() durations {
 	all := s.Pod.listDurations("pod.")
 	maps.Copy(all, durations{
-		"minReady": s.MinReady, "progressDeadline": s.ProgressDeadline, "backoff": s.Backoff, "deadline": s.Deadline, "ttl": s.TTL,
+		"minReady":         s.MinReady,
+		"progressDeadline": s.ProgressDeadline,
+		"backoff":          s.Backoff,
+		"deadline":         s.Deadline,
+		"ttl":              s.TTL,
 		"startingDeadline": s.StartingDeadline,
 	})
 	if a := s.Autoscale; a != nil {
-		all["autoscale.maxAge"], all["autoscale.up.window"], all["autoscale.down.window"] = a.MaxAge, a.Up.Window, a.Down.Window
+		all["autoscale.maxAge"] = a.MaxAge
+		all["autoscale.up.window"] = a.Up.Window
+		all["autoscale.down.window"] = a.Down.Window
 	}
 	if s.Manifest != nil {
 		maps.DeleteFunc(all, func(_ string, d time.Duration) bool { return d == atOnce })
@@ -109,9 +122,11 @@ func (s *Set) listDurations() durations {
 func checkRollback(key string, current, earlier *Set) error {
 	shrinks := earlier.Replicas < current.Replicas || earlier.FirstOrdinal != current.FirstOrdinal ||
 		current.Autoscale != nil && (earlier.Autoscale == nil || earlier.Autoscale.Max < current.Autoscale.Max)
-	if earlier.DeleteClaimsOnScaleDown && (shrinks || !current.DeleteClaimsOnScaleDown) || earlier.DeleteClaimsWithSet && !current.DeleteClaimsWithSet {
+	if earlier.DeleteClaimsOnScaleDown && (shrinks || !current.DeleteClaimsOnScaleDown) ||
+		earlier.DeleteClaimsWithSet && !current.DeleteClaimsWithSet {
 		return fieldError(string(StatefulSet), key, "", fmt.Sprintf(
-			"would lose claims with its earlier row, which has %d replicas; put the row that you want, or set Owner.Rollback", earlier.Replicas))
+			"would lose claims with its earlier row, which has %d replicas; put the row that you want, or set Owner.Rollback",
+			earlier.Replicas))
 	}
 	return nil
 }

@@ -45,7 +45,8 @@ func TestDurationsWithoutAUnitAreRefusedUnlessTheyAreStored(t *testing.T) {
 		}
 		l.check(l.Pods.Update(l.Context(), pods[0].Key(), func(p *Pod) error { p.Labels["a"] = "b"; return nil }))
 
-		atOnce := convertText(l.T, manifestText("Job", "ttlSecondsAfterFinished: 0", "terminationGracePeriodSeconds: 0", ""))
+		atOnce := convertText(l.T,
+			manifestText("Job", "ttlSecondsAfterFinished: 0", "terminationGracePeriodSeconds: 0", ""))
 		l.check(l.Sets.Put(l.Context(), "default/job", atOnce))
 		l.check(l.Pods.Put(l.Context(), "default/p", atOnce.Pod))
 	})

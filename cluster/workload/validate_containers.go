@@ -16,8 +16,8 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// checkContainers checks a pod's volumes and containers, but of the main one only what checkPodSpec does not. claims are the names that
-// the pod can use.
+// checkContainers checks a pod's volumes and containers, but of the main one only what checkPodSpec does not. claims
+// are the names that the pod can use.
 func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 	volumes := slices.Clone(claims)
 	for i, volume := range p.Volumes {
@@ -37,7 +37,8 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 		at, isInit := fmt.Sprintf("%sinit[%d].", prefix, i), i < len(p.Init)
 		if debug := i - len(p.Init) - len(p.Containers); debug >= 0 {
 			at = fmt.Sprintf("%sdebug[%d].", prefix, debug)
-			if cmp.Or(c.Readiness, c.Liveness, c.Startup) != nil || cmp.Or(c.PostStart, c.PreStop) != nil || len(c.Ports)+len(c.Requests)+len(c.Limits) > 0 {
+			if cmp.Or(c.Readiness, c.Liveness, c.Startup) != nil || cmp.Or(c.PostStart, c.PreStop) != nil ||
+				len(c.Ports)+len(c.Requests)+len(c.Limits) > 0 {
 				v.Add(strings.TrimSuffix(at, "."), "must have no probes, hooks, ports or resources")
 			}
 		} else if !isInit {
@@ -51,14 +52,18 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 		if c.Sidecar && !isInit {
 			v.Add(at+"sidecar", "applies only to init containers")
 		}
-		if isInit && !c.Sidecar && (cmp.Or(c.Readiness, c.Liveness, c.Startup) != nil || cmp.Or(c.PostStart, c.PreStop) != nil) {
+		if isInit && !c.Sidecar &&
+			(cmp.Or(c.Readiness, c.Liveness, c.Startup) != nil || cmp.Or(c.PostStart, c.PreStop) != nil) {
 			v.Add(at+"sidecar", "is required with probes and hooks")
 		}
 		v.checkContainer(at, p, c, volumes)
 		for _, name := range slices.Sorted(maps.Keys(c.Requests)) {
 			alone := isInit && !c.Sidecar
-			if amount := c.Requests[name]; amount < 0 || amount > p.Requests[name] || !alone && amount > 0 && main.Requests[name] < 0 {
-				v.Addf(at+"requests["+name+"]", "is %d; must be a part of the pod's %d, which are for all containers that run together", amount, p.Requests[name])
+			amount := c.Requests[name]
+			if amount < 0 || amount > p.Requests[name] || !alone && amount > 0 && main.Requests[name] < 0 {
+				v.Addf(at+"requests["+name+"]",
+					"is %d; must be a part of the pod's %d, which are for all containers that run together",
+					amount, p.Requests[name])
 			}
 		}
 		v.checkEnv(at, c.Env)
@@ -91,7 +96,8 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 // checkResolver lets nothing through that would be another line or word in resolv.conf.
 func (v *validator) checkResolver(prefix string, r Resolver) {
 	if len(r.Servers) > 3 || len(r.Search) > 32 || r.Only && len(r.Servers) == 0 {
-		v.Add(prefix+"servers", "must be at most 3, and at least one if they are the only ones; search must have at most 32")
+		v.Add(prefix+"servers",
+			"must be at most 3, and at least one if they are the only ones; search must have at most 32")
 	}
 	for _, server := range r.Servers {
 		if addr, err := netip.ParseAddr(server); err != nil || addr.Zone() != "" {
@@ -187,13 +193,16 @@ func (v *validator) checkSource(prefix, configMap, secret, field, key string) {
 
 func (v *validator) checkVolume(prefix string, p *Pod, volume Volume) {
 	v.Check(prefix+"name", manifest.DNSLabel(volume.Name))
-	if countTrue(volume.Claim != "", volume.HostPath != "", len(volume.Files) > 0, volume.Other != "", volume.Memory || volume.SizeLimit != 0) > 1 {
-		v.Add(strings.TrimSuffix(prefix, "."), "must have only one of claim, hostPath, files, other, and memory with its sizeLimit")
+	if countTrue(volume.Claim != "", volume.HostPath != "", len(volume.Files) > 0, volume.Other != "",
+		volume.Memory || volume.SizeLimit != 0) > 1 {
+		v.Add(strings.TrimSuffix(prefix, "."),
+			"must have only one of claim, hostPath, files, other, and memory with its sizeLimit")
 	}
 	if volume.Claim != "" && !slices.Contains(p.Claims, volume.Claim) {
 		v.Addf(prefix+"claim", "is %q; must be one of the pod's claims", volume.Claim)
 	}
-	if volume.HostPath != "" && (!path.IsAbs(volume.HostPath) || leavesDirectory(strings.TrimLeft(volume.HostPath, "/"))) {
+	if volume.HostPath != "" &&
+		(!path.IsAbs(volume.HostPath) || leavesDirectory(strings.TrimLeft(volume.HostPath, "/"))) {
 		v.Addf(prefix+"hostPath", `is %q; must be absolute and without ".."`, volume.HostPath)
 	}
 	checkOneOf(v, prefix+"hostPathType", volume.HostPathType,

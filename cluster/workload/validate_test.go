@@ -75,29 +75,52 @@ func fullTemplate() Pod {
 	nodes := scheduler.NodeTerm{Labels: []clusterparts.Requirement{{Key: "disk", Operator: clusterparts.OpExists}}}
 	pods := scheduler.PodTerm{Selector: selector, TopologyKey: clusterparts.LabelZone}
 	return Pod{
-		Labels: clusterparts.Labels{"owner": "x", "origin": "y"}, Command: []string{"/bin/web", `,"origin":`}, Data: json.RawMessage(`{"a":1,"origin":{}}`),
-		Ports: []clusterparts.PodPort{{Name: "http", Port: 80}}, Grace: time.Second, Readiness: &Probe{HTTP: "/"},
-		Tolerations:  []scheduler.Toleration{{Key: "k", Operator: scheduler.OpExists}},
-		NodeAffinity: []scheduler.NodeTerm{nodes}, PodAntiAffinity: []scheduler.PodTerm{pods},
-		Spread:      []scheduler.Spread{{MaxSkew: 1, TopologyKey: clusterparts.LabelZone, Selector: selector}},
-		HostPorts:   []scheduler.HostPort{{IP: netip.MustParseAddr("10.0.0.1"), Port: 80}},
-		PreferNodes: []scheduler.PreferredNodes{{Weight: 1, Term: nodes}}, PreferPods: []scheduler.PreferredPods{{Weight: 1, Term: pods}},
-		Share: scheduler.Share{Resource: "nvidia.com/gpu", Milli: 500},
+		Labels:          clusterparts.Labels{"owner": "x", "origin": "y"},
+		Command:         []string{"/bin/web", `,"origin":`},
+		Data:            json.RawMessage(`{"a":1,"origin":{}}`),
+		Ports:           []clusterparts.PodPort{{Name: "http", Port: 80}},
+		Grace:           time.Second,
+		Readiness:       &Probe{HTTP: "/"},
+		Tolerations:     []scheduler.Toleration{{Key: "k", Operator: scheduler.OpExists}},
+		NodeAffinity:    []scheduler.NodeTerm{nodes},
+		PodAntiAffinity: []scheduler.PodTerm{pods},
+		Spread:          []scheduler.Spread{{MaxSkew: 1, TopologyKey: clusterparts.LabelZone, Selector: selector}},
+		HostPorts:       []scheduler.HostPort{{IP: netip.MustParseAddr("10.0.0.1"), Port: 80}},
+		PreferNodes:     []scheduler.PreferredNodes{{Weight: 1, Term: nodes}},
+		PreferPods:      []scheduler.PreferredPods{{Weight: 1, Term: pods}},
+		Share:           scheduler.Share{Resource: "nvidia.com/gpu", Milli: 500},
 	}
 }
 
 func FuzzPodDecoder(f *testing.F) {
-	changes, _ := Plan(Input{Key: "default/app", Owner: "/o", Set: Set{Replicas: 2, Pod: fullTemplate()}, Now: modelEpoch})
+	changes, _ := Plan(Input{
+		Key:   "default/app",
+		Owner: "/o",
+		Set:   Set{Replicas: 2, Pod: fullTemplate()},
+		Now:   modelEpoch,
+	})
 	changes.Create[1].Status = PodStatus{
-		Created: modelEpoch, Node: "n1", Placement: 70, Stop: Move, Phase: Running, Ready: true, ReadySince: modelEpoch,
-		Addrs: []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd00::1")}, Exit: &Exit{Code: 1}, Message: "\"é\"",
+		Created:    modelEpoch,
+		Node:       "n1",
+		Placement:  70,
+		Stop:       Move,
+		Phase:      Running,
+		Ready:      true,
+		ReadySince: modelEpoch,
+		Addrs:      []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd00::1")},
+		Exit:       &Exit{Code: 1},
+		Message:    "\"é\"",
 	}
 	for _, p := range changes.Create {
 		if data, _ := json.Marshal(p); newPodDecoder().decodeWithTemplate(data) == nil {
 			f.Errorf("the slow way is needed for %s", data)
 		}
 	}
-	for _, p := range append(changes.Create, Pod{Namespace: "a", Name: "bare", Labels: clusterparts.Labels{"a": "", "owner": "", "z": ""}}) {
+	for _, p := range append(changes.Create, Pod{
+		Namespace: "a",
+		Name:      "bare",
+		Labels:    clusterparts.Labels{"a": "", "owner": "", "z": ""},
+	}) {
 		data, _ := json.Marshal(p)
 		f.Add(data)
 		var sorted map[string]any // as a program writes it that had to keep unknown members
@@ -151,10 +174,19 @@ func FuzzPlan(f *testing.F) {
 }
 
 func TestAmountJSON(t *testing.T) {
-	for text, want := range map[string]string{`3`: "3", `"25%"`: "25%", `"0%"`: "0%", `"3"`: "", `-1`: "", `"x%"`: "", `1.5`: ""} {
+	for text, want := range map[string]string{
+		`3`:     "3",
+		`"25%"`: "25%",
+		`"0%"`:  "0%",
+		`"3"`:   "",
+		`-1`:    "",
+		`"x%"`:  "",
+		`1.5`:   "",
+	} {
 		var a Amount
 		err := json.Unmarshal([]byte(text), &a)
-		if again, _ := json.Marshal(a); (err != nil) != (want == "") || err == nil && (fmt.Sprint(a) != want || string(again) != text) {
+		again, _ := json.Marshal(a)
+		if (err != nil) != (want == "") || err == nil && (fmt.Sprint(a) != want || string(again) != text) {
 			t.Errorf("%s: %v, %v", text, a, err)
 		}
 	}

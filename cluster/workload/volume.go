@@ -2,15 +2,16 @@ package workload
 
 import "slices"
 
-// Volume is a directory that the containers of a pod can mount. Set at most one of Claim, HostPath, Files and Other. With none it
-// begins empty, and lasts while the pod is on its node (emptyDir).
+// Volume is a directory that the containers of a pod can mount. Set at most one of Claim, HostPath, Files and Other.
+// With none it begins empty, and lasts while the pod is on its node (emptyDir).
 type Volume struct {
 	Name string `json:"name"` // a DNS label, unique in the pod; required
 
 	// Claim is one of Pod.Claims.
 	Claim string `json:"claim,omitempty"`
-	// HostPath is an absolute path on the pod's machine. HostPathType says what must be there, or is made: DirectoryOrCreate, Directory,
-	// FileOrCreate, File, Socket, CharDevice or BlockDevice. Default: anything, and a directory is made if there is nothing.
+	// HostPath is an absolute path on the pod's machine. HostPathType says what must be there, or is made:
+	// DirectoryOrCreate, Directory, FileOrCreate, File, Socket, CharDevice or BlockDevice. Default: anything, and a
+	// directory is made if there is nothing.
 	HostPath     string `json:"hostPath,omitempty"`
 	HostPathType string `json:"hostPathType,omitempty"`
 	// Files are written by the node, and replaced all at once within a second of a change. The pod can only read them.
@@ -18,18 +19,19 @@ type Volume struct {
 	// Other is a kind of volume that no runner here provides, such as "nfs". A container that mounts it does not start.
 	Other string `json:"other,omitempty"`
 
-	// Memory keeps an empty volume in memory, if the runner can, and SizeLimit, in bytes, bounds it then. Default: on disk, without a bound.
+	// Memory keeps an empty volume in memory, if the runner can, and SizeLimit, in bytes, bounds it then. Default: on
+	// disk, without a bound.
 	Memory    bool  `json:"memory,omitempty"`
 	SizeLimit int64 `json:"sizeLimit,omitempty"`
 }
 
-// FileSource gives a [Volume] files from a ConfigMap or a Secret of its namespace, or from a field of its pod. The pod waits for
-// what is missing. Set one of ConfigMap, Secret and Field.
+// FileSource gives a [Volume] files from a ConfigMap or a Secret of its namespace, or from a field of its pod. The pod
+// waits for what is missing. Set one of ConfigMap, Secret and Field.
 type FileSource struct {
 	ConfigMap string `json:"configMap,omitempty"`
 	Secret    string `json:"secret,omitempty"`
-	// Field and Divisor are as in [EnvSource]. Field may also be metadata.labels or metadata.annotations. Container is the one whose
-	// limit is meant; default: the main one.
+	// Field and Divisor are as in [EnvSource]. Field may also be metadata.labels or metadata.annotations. Container is
+	// the one whose limit is meant; default: the main one.
 	Field     string `json:"field,omitempty"`
 	Divisor   int64  `json:"divisor,omitempty"`
 	Container string `json:"container,omitempty"`
@@ -46,13 +48,14 @@ type Mount struct {
 	// Volume names one of Pod.Volumes or of Pod.Claims, or a claim template of the pod's StatefulSet. Required.
 	Volume string `json:"volume"`
 	Path   string `json:"path"` // in the container; required
-	// SubPath is the part of the volume to mount. A file that is mounted so does not follow changes. SubPathExpr is the same with
-	// $(NAME) for the container's variables. Default: all of it.
+	// SubPath is the part of the volume to mount. A file that is mounted so does not follow changes. SubPathExpr is the
+	// same with $(NAME) for the container's variables. Default: all of it.
 	SubPath     string `json:"subPath,omitempty"`
 	SubPathExpr string `json:"subPathExpr,omitempty"`
 	ReadOnly    bool   `json:"readOnly,omitempty"`
-	// Propagation is "HostToContainer" if the container is to see what is mounted below a HostPath later, and "Bidirectional" if the
-	// machine is also to see the container's mounts, which needs Security.Privileged. Default: neither.
+	// Propagation is "HostToContainer" if the container is to see what is mounted below a HostPath later, and
+	// "Bidirectional" if the machine is also to see the container's mounts, which needs Security.Privileged. Default:
+	// neither.
 	Propagation string `json:"propagation,omitempty"`
 }
 

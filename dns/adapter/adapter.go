@@ -54,8 +54,8 @@ func (w *replyRecorder) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// Handler returns a handler whose queries are answered by r: a [dns.Server], with its access lists and views, or any other
-// [dns.Resolver]. If r fails, the client gets SERVFAIL.
+// Handler returns a handler whose queries are answered by r: a [dns.Server], with its access lists and views, or any
+// other [dns.Resolver]. If r fails, the client gets SERVFAIL.
 func Handler(r dns.Resolver) mdns.Handler {
 	return mdns.HandlerFunc(func(w mdns.ResponseWriter, q *mdns.Msg) {
 		if err := resolveAndWrite(r, w, q); err != nil {

@@ -21,7 +21,10 @@ func TestSourceAndHandler(t *testing.T) {
 	handler := mdns.HandlerFunc(func(w mdns.ResponseWriter, q *mdns.Msg) {
 		m := new(mdns.Msg).SetReply(q)
 		for i := range 100 {
-			m.Answer = append(m.Answer, &mdns.A{Hdr: mdns.RR_Header{Name: q.Question[0].Name, Rrtype: mdns.TypeA, Class: mdns.ClassINET, Ttl: 5}, A: net.IPv4(10, 0, 0, byte(i))})
+			m.Answer = append(m.Answer, &mdns.A{
+				Hdr: mdns.RR_Header{Name: q.Question[0].Name, Rrtype: mdns.TypeA, Class: mdns.ClassINET, Ttl: 5},
+				A:   net.IPv4(10, 0, 0, byte(i)),
+			})
 		}
 		if q.Question[0].Name != "silent.test." {
 			w.WriteMsg(m)
@@ -40,20 +43,29 @@ func TestSourceAndHandler(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, theirs := range []*mdns.Server{{PacketConn: pc, Handler: adapter.Handler(srv)}, {Listener: l, Handler: adapter.Handler(srv)}} {
+	for _, theirs := range []*mdns.Server{
+		{PacketConn: pc, Handler: adapter.Handler(srv)},
+		{Listener: l, Handler: adapter.Handler(srv)},
+	} {
 		started, ended := make(chan struct{}), make(chan error)
 		theirs.NotifyStartedFunc = func() { close(started) }
 		go func() { ended <- theirs.ActivateAndServe() }()
 		<-started
 		defer func() { theirs.Shutdown(); <-ended }()
 	}
-	for _, addrs := range []map[string]fmt.Stringer{{"udp": srv.Addr(), "tcp": srv.Addr()}, {"udp": pc.LocalAddr(), "tcp": l.Addr()}} {
+	for _, addrs := range []map[string]fmt.Stringer{
+		{"udp": srv.Addr(), "tcp": srv.Addr()},
+		{"udp": pc.LocalAddr(), "tcp": l.Addr()},
+	} {
 		for _, c := range []struct{ network, name, want string }{
 			{"udp", "web.test.", "NOERROR true 30"}, {"tcp", "web.test.", "NOERROR false 100"},
 			{"udp", "silent.test.", "SERVFAIL false 0"}, {"udp", "example.com.", "REFUSED false 0"},
 		} {
 			addr := addrs[c.network].String()
-			m, _, err := (&mdns.Client{Net: c.network, Timeout: time.Minute}).Exchange(new(mdns.Msg).SetQuestion(c.name, mdns.TypeA), addr)
+			m, _, err := (&mdns.Client{
+				Net:     c.network,
+				Timeout: time.Minute,
+			}).Exchange(new(mdns.Msg).SetQuestion(c.name, mdns.TypeA), addr)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -67,7 +79,12 @@ func TestSourceAndHandler(t *testing.T) {
 func ExampleSource() {
 	hello := mdns.HandlerFunc(func(w mdns.ResponseWriter, q *mdns.Msg) {
 		m := new(mdns.Msg).SetReply(q)
-		m.Answer = []mdns.RR{&mdns.A{Hdr: mdns.RR_Header{Name: q.Question[0].Name, Rrtype: mdns.TypeA, Class: mdns.ClassINET}, A: net.IPv4(192, 0, 2, 1)}}
+		m.Answer = []mdns.RR{
+			&mdns.A{
+				Hdr: mdns.RR_Header{Name: q.Question[0].Name, Rrtype: mdns.TypeA, Class: mdns.ClassINET},
+				A:   net.IPv4(192, 0, 2, 1),
+			},
+		}
 		w.WriteMsg(m)
 	})
 	srv, err := dns.Open(dns.Config{Routes: map[string]dns.Source{"test.": adapter.Source(hello)}})

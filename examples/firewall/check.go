@@ -52,7 +52,11 @@ func flowsBetween(from, to flowEnd, proto clusterparts.Protocol, port uint16) (a
 	for _, src := range from.addrs {
 		for _, dst := range to.addrs {
 			if src.Is4() == dst.Is4() {
-				all = append(all, netpolicy.Flow{Src: netip.AddrPortFrom(src, 0), Dst: netip.AddrPortFrom(dst, port), Proto: proto})
+				all = append(all, netpolicy.Flow{
+					Src:   netip.AddrPortFrom(src, 0),
+					Dst:   netip.AddrPortFrom(dst, port),
+					Proto: proto,
+				})
 			}
 		}
 	}
@@ -83,7 +87,8 @@ func (e flowEnd) lookupPort(s string, proto clusterparts.Protocol) (uint16, erro
 	}
 	n, err := strconv.ParseUint(s, 10, 16)
 	if err != nil || n == 0 {
-		return 0, fmt.Errorf("%q is not a port number (1 to 65535), and %s has no %s port of that name", s, e.name, proto)
+		return 0, fmt.Errorf("%q is not a port number (1 to 65535), and %s has no %s port of that name",
+			s, e.name, proto)
 	}
 	return uint16(n), nil
 }
@@ -205,7 +210,9 @@ func (c *invocation) checkSingleFlow(w *world) (int, error) {
 	if hasPorts(proto) {
 		host, name, err = net.SplitHostPort(c.to)
 		if err != nil {
-			return exitUsage, fmt.Errorf("-to: %w; a pod is namespace/name:port, an address 10.0.0.1:80 or [fd00::1]:80", err)
+			return exitUsage, fmt.Errorf(
+				"-to: %w; a pod is namespace/name:port, an address 10.0.0.1:80 or [fd00::1]:80", err,
+			)
 		}
 	}
 	to, err := w.lookupEnd(host)

@@ -32,7 +32,8 @@ func (c *invocation) loadRunningPods() (*world, error) {
 	return c.compileWorld(o)
 }
 
-// loadForTarget is the first loadRunningPods. It refuses a -node that the manifests do not know; a reload may empty the node.
+// loadForTarget is the first loadRunningPods. It refuses a -node that the manifests do not know; a reload may empty the
+// node.
 func (c *invocation) loadForTarget() (*world, error) {
 	w, err := c.loadRunningPods()
 	if err != nil {
@@ -44,7 +45,9 @@ func (c *invocation) loadForTarget() (*world, error) {
 		}
 	}
 	node := c.config.Node
-	if node == "" || len(c.config.Pods) > 0 || slices.ContainsFunc(w.nodes, func(n clusterparts.Node) bool { return n.Name == node }) ||
+	if node == "" || len(c.config.Pods) > 0 || slices.ContainsFunc(w.nodes, func(n clusterparts.Node) bool {
+		return n.Name == node
+	}) ||
 		slices.ContainsFunc(w.pods, func(p clusterparts.Pod) bool { return p.Node == node }) {
 		return w, nil
 	}
@@ -58,14 +61,22 @@ func runPlan(_ context.Context, c *invocation) (int, error) {
 		return exitFailed, err
 	}
 	if len(w.domains) > 0 {
-		fmt.Fprintf(c.stderr, "firewall: the addresses of %s are not in the plan: apply asks for them\n", strings.Join(w.domains, ", "))
+		fmt.Fprintf(c.stderr, "firewall: the addresses of %s are not in the plan: apply asks for them\n",
+			strings.Join(w.domains, ", "))
 	}
-	plan := w.policies.Compile(netpolicy.Target{Node: c.config.Node, Pods: c.config.Pods, Table: c.config.Table, PodPrefixes: c.config.PodPrefixes, LogDenied: true})
+	plan := w.policies.Compile(netpolicy.Target{
+		Node:        c.config.Node,
+		Pods:        c.config.Pods,
+		Table:       c.config.Table,
+		PodPrefixes: c.config.PodPrefixes,
+		LogDenied:   true,
+	})
 	text := plan.String()
 	return exitOK, c.printResult(fields{"elements": plan.Elements(), "plan": splitLines(text)}, text)
 }
 
-// reloadOnChange calls do whenever the files have changed, until ctx ends. A failed reload leaves the rules as they were.
+// reloadOnChange calls do whenever the files have changed, until ctx ends. A failed reload leaves the rules as they
+// were.
 func (c *invocation) reloadOnChange(ctx context.Context, files *manifests.Files, do func() error) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -95,9 +106,11 @@ func (c *invocation) bufferStdin() (rewind func(), err error) {
 	return rewind, err
 }
 
-// enforcePolicies enforces the manifests, reloading them on change, for as long as while runs. It calls announce after each
-// load.
-func (c *invocation) enforcePolicies(ctx context.Context, announce func(*world, netpolicy.Stats) error, while func(*netpolicy.Enforcer) error) (code int, err error) {
+// enforcePolicies enforces the manifests, reloading them on change, for as long as while runs. It calls announce after
+// each load.
+func (c *invocation) enforcePolicies(
+	ctx context.Context, announce func(*world, netpolicy.Stats) error, while func(*netpolicy.Enforcer) error,
+) (code int, err error) {
 	files := manifests.NewFiles(c.paths...)
 	rewind, err := c.bufferStdin()
 	if err != nil {
@@ -179,13 +192,25 @@ func (c *invocation) announcePolicies(w *world, s netpolicy.Stats) error {
 	if s.Guarded == 0 && s.HostProblems == 0 {
 		effect = "loaded"
 	}
-	return c.printResult(fields{"policies": s.Policies, "pods": len(w.pods), "guarded": s.Guarded, "selected": s.Selected, "hostWarnings": splitLines(s.HostWarnings)},
-		fmt.Sprintf("%d policies over %d pods are %s: %d pods guarded here, %d of them under a policy", s.Policies, len(w.pods), effect, s.Guarded, s.Selected))
+	return c.printResult(fields{
+		"policies":     s.Policies,
+		"pods":         len(w.pods),
+		"guarded":      s.Guarded,
+		"selected":     s.Selected,
+		"hostWarnings": splitLines(s.HostWarnings),
+	},
+		fmt.Sprintf("%d policies over %d pods are %s: %d pods guarded here, %d of them under a policy",
+			s.Policies, len(w.pods), effect, s.Guarded, s.Selected))
 }
 
 func (c *invocation) printCounters(n netpolicy.Counters) error {
-	egress, ingress, limited := n.Egress.Denied.Packets, n.Ingress.Denied.Packets, n.Egress.Limited.Packets+n.Ingress.Limited.Packets
-	lines := []string{fmt.Sprintf("packets denied: %d egress, %d ingress, %d with an unknown address", egress, ingress, n.Unknown.Packets)}
+	egress := n.Egress.Denied.Packets
+	ingress := n.Ingress.Denied.Packets
+	limited := n.Egress.Limited.Packets + n.Ingress.Limited.Packets
+	lines := []string{
+		fmt.Sprintf("packets denied: %d egress, %d ingress, %d with an unknown address",
+			egress, ingress, n.Unknown.Packets),
+	}
 	if limited > 0 {
 		lines = append(lines, fmt.Sprintf("  %d beyond the limits of rules", limited))
 	}
@@ -195,14 +220,25 @@ func (c *invocation) printCounters(n netpolicy.Counters) error {
 	byPolicies := []fields{}
 	for _, x := range n.ByPolicies {
 		lines = append(lines, fmt.Sprintf("  %d %s by %v", x.Denied.Packets, x.Direction, x.Policies))
-		byPolicies = append(byPolicies, fields{"packets": x.Denied.Packets, "direction": x.Direction, "by": ruleNames(x.Policies)})
+		byPolicies = append(byPolicies, fields{
+			"packets":   x.Denied.Packets,
+			"direction": x.Direction,
+			"by":        ruleNames(x.Policies),
+		})
 	}
-	denied := fields{"egress": egress, "ingress": ingress, "unknown": n.Unknown.Packets, "limited": limited, "spoofed": n.Spoofed.Packets, "cut": n.Cut.Packets}
+	denied := fields{
+		"egress":  egress,
+		"ingress": ingress,
+		"unknown": n.Unknown.Packets,
+		"limited": limited,
+		"spoofed": n.Spoofed.Packets,
+		"cut":     n.Cut.Packets,
+	}
 	return c.printResult(fields{"denied": denied, "byPolicies": byPolicies}, strings.Join(lines, "\n"))
 }
 
-// runWatch prints the flows that the policies would deny, and those that a running firewall denies. It uses a dry-run table
-// of its own, so it can try policies before they are in force.
+// runWatch prints the flows that the policies would deny, and those that a running firewall denies. It uses a dry-run
+// table of its own, so it can try policies before they are in force.
 func runWatch(ctx context.Context, c *invocation) (int, error) {
 	c.config.DryRun = true
 	c.config.Table = cmp.Or(c.config.Table, "clusterparts-watch")
@@ -210,7 +246,9 @@ func runWatch(ctx context.Context, c *invocation) (int, error) {
 		_, err := fmt.Fprintf(c.stderr, "firewall: watching %d policies over %d pods\n", s.Policies, s.Guarded)
 		return err
 	}
-	return c.enforcePolicies(ctx, announce, func(enforcer *netpolicy.Enforcer) error { return c.printDenials(ctx, enforcer) })
+	return c.enforcePolicies(ctx, announce, func(enforcer *netpolicy.Enforcer) error {
+		return c.printDenials(ctx, enforcer)
+	})
 }
 
 // printDenials prints denied flows until ctx ends.
@@ -222,8 +260,18 @@ func (c *invocation) printDenials(ctx context.Context, enforcer *netpolicy.Enfor
 		case err != nil:
 			return err
 		}
-		denial := fields{"time": d.Time, "proto": d.Flow.Proto, "source": d.Flow.Src, "target": d.Flow.Dst, "from": d.Src, "to": d.Dst,
-			"direction": d.Direction, "spoofed": d.Spoofed, "limited": d.Limited, "decision": answerOf(d.Decision)}
+		denial := fields{
+			"time":      d.Time,
+			"proto":     d.Flow.Proto,
+			"source":    d.Flow.Src,
+			"target":    d.Flow.Dst,
+			"from":      d.Src,
+			"to":        d.Dst,
+			"direction": d.Direction,
+			"spoofed":   d.Spoofed,
+			"limited":   d.Limited,
+			"decision":  answerOf(d.Decision),
+		}
 		if err := c.printResult(denial, d.String()); err != nil {
 			return err
 		}

@@ -192,7 +192,8 @@ func (p *process) terminate() (rest []string) {
 	for p.lines.Scan() {
 		rest = append(rest, p.lines.Text())
 	}
-	if err := p.cmd.Wait(); err != nil || strings.TrimPrefix(p.errs.String(), "firewall: watching 1 policies over 3 pods\n") != "" {
+	err := p.cmd.Wait()
+	if err != nil || strings.TrimPrefix(p.errs.String(), "firewall: watching 1 policies over 3 pods\n") != "" {
 		p.t.Errorf("after SIGTERM: %v: %s", err, &p.errs)
 	}
 	return rest
@@ -206,7 +207,8 @@ func TestApply(t *testing.T) {
 	l.expectConnect("web", true)
 	l.expectConnect("cron", false)
 	rest := p.terminate()
-	if len(rest) != 2 || strings.HasPrefix(rest[0], "packets denied: 0 egress, 0 ingress") || !strings.HasSuffix(rest[1], " Ingress by [NetworkPolicy shop/db]") {
+	if len(rest) != 2 || strings.HasPrefix(rest[0], "packets denied: 0 egress, 0 ingress") ||
+		!strings.HasSuffix(rest[1], " Ingress by [NetworkPolicy shop/db]") {
 		t.Errorf("said %q", rest)
 	}
 	if left := l.table(); left != nil {
@@ -250,14 +252,16 @@ func TestApplyFollows(t *testing.T) {
 	write(manifest)
 	p := l.start(file)
 	l.expectConnect("cron", false)
-	write(strings.Replace(manifest, "{podSelector: {matchLabels: {app: web}}}", "{podSelector: {matchLabels: {app: cron}}}", 1))
+	write(strings.Replace(manifest, "{podSelector: {matchLabels: {app: web}}}",
+		"{podSelector: {matchLabels: {app: cron}}}", 1))
 	if got := p.line(); !strings.HasPrefix(got, "1 policies over 3 pods are in force: 3 pods guarded here") {
 		t.Errorf("said %q", got)
 	}
 	l.expectConnect("cron", true)
 	l.expectConnect("web", false)
 	write(strings.Replace(manifest, "podSelector", "podSelektor", 1))
-	for end := time.Now().Add(time.Minute); !strings.Contains(p.errs.String(), "podSelektor"); time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(time.Minute); !strings.Contains(p.errs.String(),
+		"podSelektor"); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("the fault was not reported")
 		}
@@ -285,7 +289,8 @@ func TestLog(t *testing.T) {
 	l := newLab(t)
 	p := l.start("-log", "-cut")
 	p.awaitDenial(l, false)
-	if rest := p.terminate(); !slices.ContainsFunc(rest, func(s string) bool { return strings.HasPrefix(s, "packets denied: ") }) {
+	rest := p.terminate()
+	if !slices.ContainsFunc(rest, func(s string) bool { return strings.HasPrefix(s, "packets denied: ") }) {
 		t.Errorf("said %q", rest)
 	}
 }
@@ -330,7 +335,9 @@ func TestApplyZones(t *testing.T) {
 	l := newLab(t)
 	write := func(name, rules string) string {
 		file := t.TempDir() + "/" + name
-		if err := replaceFile(file, []byte("zone trust members\ndata 2 db\nfront 1 web\nrest 1 cron\n\nfrom to action what\n"+rules)); err != nil {
+		err := replaceFile(file,
+			[]byte("zone trust members\ndata 2 db\nfront 1 web\nrest 1 cron\n\nfrom to action what\n"+rules))
+		if err != nil {
 			t.Fatal(err)
 		}
 		return file
@@ -360,7 +367,8 @@ func TestApplyZones(t *testing.T) {
 	}
 	_, _ = open.Write([]byte("x"))
 	rest := p.terminate()
-	if len(rest) != 2 || strings.HasPrefix(rest[0], "packets refused: 0 ") || strings.HasSuffix(rest[0], ", 0 of flows that were cut") || rest[1] != "  1 front data accept tcp/5432" {
+	if len(rest) != 2 || strings.HasPrefix(rest[0], "packets refused: 0 ") ||
+		strings.HasSuffix(rest[0], ", 0 of flows that were cut") || rest[1] != "  1 front data accept tcp/5432" {
 		t.Errorf("said %q", rest)
 	}
 	l.expectConnect("cron", true)
@@ -371,10 +379,13 @@ func TestApplyOnAHostThatDrops(t *testing.T) {
 	l := newLab(t)
 	l.node.Ruleset() // skips without nft
 	l.node.Nft("table ip filter { chain FORWARD { type filter hook forward priority 0; policy drop; }; }\n")
-	if got := l.run("apply").line(); got != "1 policies over 3 pods are loaded, but the host fails 1 of its checks: 3 pods guarded here, 1 of them under a policy" {
+	got := l.run("apply").line()
+	if got !=
+		"1 policies over 3 pods are loaded, but the host fails 1 of its checks: 3 pods guarded here, 1 of them under a policy" {
 		t.Errorf("said %q", got)
 	}
-	if got := l.run("apply", "-table", "second", "-o", "json").line(); !strings.HasPrefix(got, `{"guarded":3,"hostWarnings":["forward chain: ip filter FORWARD`) {
+	if got := l.run("apply", "-table", "second", "-o", "json").line(); !strings.HasPrefix(got,
+		`{"guarded":3,"hostWarnings":["forward chain: ip filter FORWARD`) {
 		t.Errorf("said %q", got)
 	}
 }

@@ -18,12 +18,15 @@ var pluginGroups = []string{"projectcalico.org", "crd.projectcalico.org", "ciliu
 // Package manifests refuses misspelt kinds of Kubernetes' built-in groups.
 func checkKind(m manifests.Object) error {
 	group, kind := m.APIVersion[:max(0, strings.IndexByte(m.APIVersion, '/'))], strings.ToLower(m.Kind)
-	if (m.Kind == "NetworkPolicy" || m.Kind == "ClusterNetworkPolicy") && (group == "" || strings.HasSuffix(group, "networking.k8s.io")) {
+	if (m.Kind == "NetworkPolicy" || m.Kind == "ClusterNetworkPolicy") &&
+		(group == "" || strings.HasSuffix(group, "networking.k8s.io")) {
 		return nil // the decoder checks the apiVersion
 	}
 	if group == clusterPolicyGroup || strings.HasSuffix(kind, "networkpolicy") ||
-		slices.Contains(pluginGroups, group) && (strings.Contains(kind, "polic") || strings.Contains(kind, "firewall")) {
-		return fmt.Errorf("%s: %s of %s is not enforced, only Kubernetes' NetworkPolicy and ClusterNetworkPolicy are", m.Source, m.Kind, m.APIVersion)
+		slices.Contains(pluginGroups, group) &&
+			(strings.Contains(kind, "polic") || strings.Contains(kind, "firewall")) {
+		return fmt.Errorf("%s: %s of %s is not enforced, only Kubernetes' NetworkPolicy and ClusterNetworkPolicy are",
+			m.Source, m.Kind, m.APIVersion)
 	}
 	return nil
 }

@@ -21,13 +21,15 @@ func TestKindsThatAreNotEnforced(t *testing.T) {
 		text := fmt.Sprintf("apiVersion: %s\nkind: %s\nmetadata: {name: x}\n", version, kind)
 		for _, command := range []string{"validate", "check -from shop/web-0 -to shop/db-0:sql testdata -"} {
 			for _, skip := range []bool{false, true} {
-				status, out, errs := firewall(t, text, append(strings.Fields(command), fmt.Sprint("-skip-unenforced=", skip))...)
+				status, out, errs := firewall(t, text,
+					append(strings.Fields(command), fmt.Sprint("-skip-unenforced=", skip))...)
 				if (status != exitOK) != (refused && !skip) || strings.Contains(out+errs, version) != refused {
 					t.Errorf("%s, %s, skip %v: status %d, %s%s", object, command, skip, status, out, errs)
 				}
 			}
 		}
-		if _, _, errs := firewall(t, text, "apply", "-netns", t.TempDir()+"/none"); strings.Contains(errs, kind) != refused {
+		_, _, errs := firewall(t, text, "apply", "-netns", t.TempDir()+"/none")
+		if strings.Contains(errs, kind) != refused {
 			t.Errorf("%s, apply: %s", object, errs)
 		}
 	}

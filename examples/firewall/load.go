@@ -88,7 +88,9 @@ func (o *objects) addManifest(m manifests.Object) error {
 }
 
 // workloadKinds are kinds that start pods.
-var workloadKinds = []string{"Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job", "CronJob"}
+var workloadKinds = []string{
+	"Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job", "CronJob",
+}
 
 func appendDecoded[T any](m manifests.Object, all *[]T) error {
 	var v T
@@ -112,8 +114,11 @@ func (p *policyManifest) UnmarshalJSON(data []byte) (err error) {
 		read = netpolicy.DecodeOld
 	}
 	// Wrap it in a typed list, because it may come from one and lack its own apiVersion and kind.
-	p.Objects, err = read(bytes.NewReader(fmt.Appendf(nil, `{"apiVersion":%q,"kind":%q,"items":[%s]}`, p.version, p.kind+"List", data)))
-	if all, ok := err.(interface{ Unwrap() []error }); ok && len(all.Unwrap()) == 1 { // unwrap, so that each fault gets its source position
+	p.Objects, err = read(
+		bytes.NewReader(fmt.Appendf(nil, `{"apiVersion":%q,"kind":%q,"items":[%s]}`, p.version, p.kind+"List", data)),
+	)
+	if all, ok := err.(interface{ Unwrap() []error }); ok && len(all.Unwrap()) == 1 {
+		// Unwrap, so that each fault gets its source position.
 		return all.Unwrap()[0]
 	}
 	return err
@@ -164,7 +169,8 @@ func (o *objects) addPodTemplate(m manifests.Object) error {
 	return appendDecoded(m, &o.planned)
 }
 
-// readObjects reads all manifests. Any fault fails the whole input, because the intent of a broken policy cannot be guessed.
+// readObjects reads all manifests. Any fault fails the whole input, because the intent of a broken policy cannot be
+// guessed.
 func (c *invocation) readObjects(paths ...string) (*objects, error) {
 	o := c.newObjects()
 	var errs []error
@@ -207,7 +213,9 @@ func (c *invocation) loadWorld(paths ...string) (*world, error) {
 // addPlannedPods adds each planned pod unless a pod with its labels exists.
 func (o *objects) addPlannedPods() {
 	for _, p := range o.planned {
-		if !slices.ContainsFunc(o.Pods, func(q clusterparts.Pod) bool { return p.Namespace == q.Namespace && isLabelSubset(p.Labels, q.Labels) }) {
+		if !slices.ContainsFunc(o.Pods, func(q clusterparts.Pod) bool {
+			return p.Namespace == q.Namespace && isLabelSubset(p.Labels, q.Labels)
+		}) {
 			o.Pods = append(o.Pods, p)
 		}
 	}
@@ -246,8 +254,8 @@ func (c *invocation) warnMissingNamespaces(there map[string]bool, pods []cluster
 	}
 }
 
-// placeholderPrefix supplies addresses for pods without one, so that manifests can be checked before they run. It is the
-// benchmarking network of RFC 2544, which policies are unlikely to name.
+// placeholderPrefix supplies addresses for pods without one, so that manifests can be checked before they run. It is
+// the benchmarking network of RFC 2544, which policies are unlikely to name.
 var placeholderPrefix = netip.MustParsePrefix("198.18.0.0/15")
 
 // placeholderAllocator hands out the addresses of placeholderPrefix in order.

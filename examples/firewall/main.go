@@ -1,5 +1,6 @@
-// Firewall evaluates the NetworkPolicies and ClusterNetworkPolicies in Kubernetes' manifests: may this pod reach that one, and
-// by which rule; who can reach whom; what a change would open and close; what the policies forget. And it enforces them.
+// Firewall evaluates the NetworkPolicies and ClusterNetworkPolicies in Kubernetes' manifests: may this pod reach that
+// one, and by which rule; who can reach whom; what a change would open and close; what the policies forget. And it
+// enforces them.
 //
 //	kubectl get pods,namespaces,nodes,networkpolicies -A -o yaml | firewall matrix
 //	go run ./examples/firewall check -from shop/cron-0 -to shop/db-0:sql examples/firewall/testdata
@@ -26,7 +27,8 @@ import (
 
 func main() {
 	// Catch SIGPIPE and SIGHUP too: dying from them would leave the rules behind.
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGPIPE)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP,
+		syscall.SIGPIPE)
 	code := run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
 	stop()
 	os.Exit(code)
@@ -97,7 +99,11 @@ var commands = map[string]struct {
 }
 
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	return cli.Tool{Name: "firewall", Commands: slices.Sorted(maps.Keys(commands)), Dispatch: runCommand}.Run(ctx, args, stdin, stdout, stderr)
+	return cli.Tool{
+		Name:     "firewall",
+		Commands: slices.Sorted(maps.Keys(commands)),
+		Dispatch: runCommand,
+	}.Run(ctx, args, stdin, stdout, stderr)
 }
 
 func runCommand(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
@@ -115,7 +121,8 @@ func runCommand(ctx context.Context, args []string, stdin io.Reader, stdout, std
 	c.config.OnClose = netpolicy.Remove
 	f := flag.NewFlagSet("firewall "+args[0], flag.ContinueOnError)
 	f.SetOutput(stderr)
-	f.BoolVar(&c.old, "old", false, "take networks in policies as API servers before Kubernetes 1.36 did, such as 10.0.0.7/8 for 10.0.0.0/8")
+	f.BoolVar(&c.old, "old", false,
+		"take networks in policies as API servers before Kubernetes 1.36 did, such as 10.0.0.7/8 for 10.0.0.0/8")
 	f.BoolVar(&c.skip, "skip-unenforced", false, "warn of policies of other kinds, instead of refusing the input")
 	cli.OutputFlag(f, &c.json, "one object per line")
 	cmd.flags(f, &c)
@@ -147,7 +154,8 @@ func noFlags(*flag.FlagSet, *invocation) {}
 
 func flowFlags(f *flag.FlagSet, c *invocation) {
 	f.StringVar(&c.from, "from", "", "source: a pod as `namespace/name`, or an address")
-	f.StringVar(&c.to, "to", "", "destination: a pod as `namespace/name:port`, the port as number or name, or an address and port")
+	f.StringVar(&c.to, "to", "",
+		"destination: a pod as `namespace/name:port`, the port as number or name, or an address and port")
 	f.StringVar(&c.proto, "proto", "TCP", "`protocol`: TCP, UDP, SCTP, or another name, which has no ports")
 }
 
@@ -169,18 +177,20 @@ func withFlag(f *flag.FlagSet, c *invocation, usage string) {
 // kernelFlags declares the flags that locate the table.
 func kernelFlags(f *flag.FlagSet, c *invocation) {
 	f.StringVar(&c.config.Table, "table", "", "`name` of the nftables table")
-	f.StringVar(&c.config.NetNS, "netns", "", "network namespace whose packets are filtered, a `file` such as /run/netns/x (default: this one)")
+	f.StringVar(&c.config.NetNS, "netns", "",
+		"network namespace whose packets are filtered, a `file` such as /run/netns/x (default: this one)")
 }
 
 func keepFlag(f *flag.FlagSet, c *invocation) {
-	f.BoolFunc("keep", "leave the rules in force at the end; the next apply of the same table takes them over", func(s string) error {
-		keep, err := strconv.ParseBool(s)
-		c.config.OnClose = netpolicy.Remove
-		if keep {
-			c.config.OnClose = netpolicy.Keep
-		}
-		return err
-	})
+	f.BoolFunc("keep", "leave the rules in force at the end; the next apply of the same table takes them over",
+		func(s string) error {
+			keep, err := strconv.ParseBool(s)
+			c.config.OnClose = netpolicy.Remove
+			if keep {
+				c.config.OnClose = netpolicy.Keep
+			}
+			return err
+		})
 }
 
 func cutFlag(f *flag.FlagSet, c *invocation) {
@@ -190,21 +200,27 @@ func cutFlag(f *flag.FlagSet, c *invocation) {
 func planFlags(f *flag.FlagSet, c *invocation) {
 	f.StringVar(&c.config.Node, "node", "", "guard the pods of the node of this `name` (default: all)")
 	kernelFlags(f, c)
-	f.Func("inside", "guard only this pod, `namespace/name`, inside its own network namespace; may be given several times", func(s string) error {
-		c.config.Pods = append(c.config.Pods, s)
-		return nil
-	})
-	f.Func("pods", "`prefix` reserved for this node's pods: unassigned addresses in it are dropped; may be given several times", func(s string) error {
-		p, err := netip.ParsePrefix(s)
-		c.config.PodPrefixes = append(c.config.PodPrefixes, p)
-		return err
-	})
+	f.Func("inside",
+		"guard only this pod, `namespace/name`, inside its own network namespace; may be given several times",
+		func(s string) error {
+			c.config.Pods = append(c.config.Pods, s)
+			return nil
+		})
+	f.Func("pods",
+		"`prefix` reserved for this node's pods: unassigned addresses in it are dropped; may be given several times",
+		func(s string) error {
+			p, err := netip.ParsePrefix(s)
+			c.config.PodPrefixes = append(c.config.PodPrefixes, p)
+			return err
+		})
 }
 
 func guardFlags(f *flag.FlagSet, c *invocation) {
 	planFlags(f, c)
-	f.StringVar(&c.dns, "dns", "", "serve DNS to pods at this `address`, such as 10.244.1.1:53, and update the rules before each answer")
-	f.StringVar(&c.resolv, "resolv", "/etc/resolv.conf", "`file` with the name servers that resolve the domain names in policies")
+	f.StringVar(&c.dns, "dns", "",
+		"serve DNS to pods at this `address`, such as 10.244.1.1:53, and update the rules before each answer")
+	f.StringVar(&c.resolv, "resolv", "/etc/resolv.conf",
+		"`file` with the name servers that resolve the domain names in policies")
 }
 
 func applyFlags(f *flag.FlagSet, c *invocation) {

@@ -52,7 +52,8 @@ func TestCheck(t *testing.T) {
 		{"-from shop/web-0 -to [fd00::1]:443", 1, nil},
 		{"-from shop/web-0 -to [2001:db8::1]:443 -with x", 2, nil},
 	} {
-		status, out, errs := firewall(t, "", append(append([]string{"check"}, strings.Fields(c.args)...), "testdata")...)
+		status, out, errs := firewall(t,
+			"", append(append([]string{"check"}, strings.Fields(c.args)...), "testdata")...)
 		if status != c.status || (errs == "") != (c.says != nil) {
 			t.Errorf("check %s: status %d, %s%s", c.args, status, out, errs)
 		}
@@ -86,7 +87,8 @@ func TestFamilies(t *testing.T) {
 		got = append(got, a)
 	}
 	if status != exitFound || len(got) != 2 || !got[0].Allow || got[1].Allow || got[1].Target.String() != "fd00::2" ||
-		fmt.Sprint(got[0].Ingress, got[1].Ingress) != "{rule [NetworkPolicy n/four ingress[0]]  0} {isolated [NetworkPolicy n/four]  0}" {
+		fmt.Sprint(got[0].Ingress,
+			got[1].Ingress) != "{rule [NetworkPolicy n/four ingress[0]]  0} {isolated [NetworkPolicy n/four]  0}" {
 		t.Errorf("status %d, %s", status, out)
 	}
 	if !strings.Contains(errs, "Namespace n is not among the manifests") {
@@ -137,10 +139,12 @@ func TestPicture(t *testing.T) {
 		Flows  []struct{ From, To []int }
 	}
 	status, out, _ := firewall(t, "", "matrix", "-json", "testdata/shop.yaml")
-	if err := json.Unmarshal([]byte(out), &table); status != exitOK || err != nil || len(table.Groups) != 6 || len(table.Flows) == 0 {
+	err := json.Unmarshal([]byte(out), &table)
+	if status != exitOK || err != nil || len(table.Groups) != 6 || len(table.Flows) == 0 {
 		t.Errorf("status %d, %v: %s", status, err, out)
 	}
-	if status, out, _ := firewall(t, "", "matrix", "-svg", "testdata/shop.yaml"); status != exitOK || !strings.HasPrefix(out, "<svg ") || !strings.Contains(out, "<title>5432/TCP</title>") {
+	if status, out, _ := firewall(t, "", "matrix", "-svg", "testdata/shop.yaml"); status != exitOK ||
+		!strings.HasPrefix(out, "<svg ") || !strings.Contains(out, "<title>5432/TCP</title>") {
 		t.Errorf("status %d, %s", status, out)
 	}
 }
@@ -161,7 +165,8 @@ func TestDiff(t *testing.T) {
 		{"testdata/shop.yaml", exitUsage, ""},
 		{"-with - testdata/shop.yaml testdata/shop.yaml", exitOK, ""},
 	} {
-		if status, out, errs := firewall(t, deny, append([]string{"diff"}, strings.Fields(c.args)...)...); status != c.status || out != c.says || (status == exitUsage) != (errs != "") {
+		status, out, errs := firewall(t, deny, append([]string{"diff"}, strings.Fields(c.args)...)...)
+		if status != c.status || out != c.says || (status == exitUsage) != (errs != "") {
 			t.Errorf("diff %s: status %d, %s%s; want %d, %s", c.args, status, out, errs, c.status, c.says)
 		}
 	}
@@ -185,20 +190,53 @@ func TestLines(t *testing.T) {
 			`{"allow":true,"egress":{"why":"not isolated"},"ingress":{"why":"rule","by":["NetworkPolicy shop/db ingress[0]"]}}`,
 			`{"allow":false,"egress":{"why":"not isolated"},"ingress":{"why":"isolated","by":["NetworkPolicy shop/db"]}}`,
 		}, exitFound, ""},
-		{"what changes", []string{`{"from":"192.0.2.1","to":"shop/cron-0","port":1}`, `{"apply":[` + deny + `]}`, `{"from":"192.0.2.1","to":"shop/cron-0","port":1}`,
-			`{"delete":["NetworkPolicy shop/closed"]}`, `{"from":"192.0.2.1","to":"shop/cron-0","port":1}`, `{"apply":` + deny + `}`, `{"delete":[` + deny + `]}`,
-			`{"from":"192.0.2.1","to":"shop/cron-0","port":1}`}, []string{`"allow":true`, `"allow":false`, `"allow":true`, `"allow":true`}, exitFound, ""},
-		{"names age by the lines' time", []string{`{"apply":[` + one(cluster) + `]}`, `{"from":"shop/cron-0","to":"192.0.2.7","port":443,"time":5}`,
-			`{"resolved":{"name":"www.example.org","addrs":["192.0.2.7"],"ttl":30}}`, `{"from":"shop/cron-0","to":"192.0.2.7","port":443}`,
-			`{"from":"shop/cron-0","to":"192.0.2.7","port":443,"time":"1970-01-01T00:00:34Z"}`, `{"from":"shop/cron-0","to":"192.0.2.7","port":443,"time":35.1}`},
-			[]string{`"allow":false`, `"allow":true`, `"allow":true`, `"allow":false`}, exitFound, ""},
-		{"who cannot be asked about", []string{`{"from":"shop/none","to":"shop/db-0","port":1}`, `{"from":"shop/web-0","to":"shop/db-0","port":5432}`},
-			[]string{`"error":"from: \"shop/none\" is not a pod`, `"allow":true`}, exitFailed, ""},
+		{
+			"what changes",
+			[]string{
+				`{"from":"192.0.2.1","to":"shop/cron-0","port":1}`, `{"apply":[` + deny + `]}`,
+				`{"from":"192.0.2.1","to":"shop/cron-0","port":1}`,
+				`{"delete":["NetworkPolicy shop/closed"]}`, `{"from":"192.0.2.1","to":"shop/cron-0","port":1}`,
+				`{"apply":` + deny + `}`, `{"delete":[` + deny + `]}`,
+				`{"from":"192.0.2.1","to":"shop/cron-0","port":1}`,
+			},
+			[]string{`"allow":true`, `"allow":false`, `"allow":true`, `"allow":true`},
+			exitFound,
+			"",
+		},
+		{
+			"names age by the lines' time",
+			[]string{
+				`{"apply":[` + one(cluster) + `]}`,
+				`{"from":"shop/cron-0","to":"192.0.2.7","port":443,"time":5}`,
+				`{"resolved":{"name":"www.example.org","addrs":["192.0.2.7"],"ttl":30}}`,
+				`{"from":"shop/cron-0","to":"192.0.2.7","port":443}`,
+				`{"from":"shop/cron-0","to":"192.0.2.7","port":443,"time":"1970-01-01T00:00:34Z"}`,
+				`{"from":"shop/cron-0","to":"192.0.2.7","port":443,"time":35.1}`,
+			},
+			[]string{`"allow":false`, `"allow":true`, `"allow":true`, `"allow":false`},
+			exitFound,
+			"",
+		},
+		{
+			"who cannot be asked about",
+			[]string{
+				`{"from":"shop/none","to":"shop/db-0","port":1}`, `{"from":"shop/web-0","to":"shop/db-0","port":5432}`,
+			},
+			[]string{`"error":"from: \"shop/none\" is not a pod`, `"allow":true`},
+			exitFailed,
+			"",
+		},
 		{"a fault changes nothing", []string{`{"apply":[` + deny + `,{"apiVersion":"v1","kind":"Pod","metadata":{"name":"x","lables":{}}}]}`, cron}, nil, exitFailed, `line 1: apply[1]:1: Pod default/x: metadata.lables`},
 		{"what is not there", []string{`{"delete":["Pod shop/cron-0","Pod shop/none"]}`}, nil, exitFailed, `there is no "Pod shop/none"`},
 		{"a slip", []string{`{"form":"shop/web-0"}`}, nil, exitFailed, `line 1: json: unknown field "form"`},
-		{"nulls say nothing", []string{`{"from":"shop/web-0","to":"shop/db-0","port":5432,"time":7}`,
-			`{"from":"shop/web-0","to":"shop/db-0","port":5432,"time":null,"apply":null,"delete":null,"resolved":null}`}, []string{`"allow":true`, `"allow":true`}, exitOK, ""},
+		{
+			"nulls say nothing",
+			[]string{`{"from":"shop/web-0","to":"shop/db-0","port":5432,"time":7}`,
+				`{"from":"shop/web-0","to":"shop/db-0","port":5432,"time":null,"apply":null,"delete":null,"resolved":null}`},
+			[]string{`"allow":true`, `"allow":true`},
+			exitOK,
+			"",
+		},
 		{"milliseconds", []string{`{"from":"shop/web-0","to":"shop/db-0","port":5432,"time":1790000000000}`}, nil, exitFailed, "smaller unit"},
 		{"a long time", []string{`{"resolved":{"name":"www.example.org","addrs":["192.0.2.7"],"ttl":1e10}}`}, nil, exitFailed, "smaller unit"},
 		{"nothing", []string{`{}`}, nil, exitFailed, "line 1: must be a flow"},
@@ -210,11 +248,13 @@ func TestLines(t *testing.T) {
 		if out == "" {
 			got = nil
 		}
-		if status != c.status || !strings.Contains(errs, c.says) || (errs == "") != (c.says == "") || !slices.EqualFunc(got, c.want, strings.Contains) {
+		if status != c.status || !strings.Contains(errs, c.says) || (errs == "") != (c.says == "") ||
+			!slices.EqualFunc(got, c.want, strings.Contains) {
 			t.Errorf("%s: status %d, %s%s", c.what, status, out, errs)
 		}
 	}
-	if status, _, errs := firewall(t, "", "check", "-"); status != exitUsage || !strings.Contains(errs, "standard input has the flows") {
+	status, _, errs := firewall(t, "", "check", "-")
+	if status != exitUsage || !strings.Contains(errs, "standard input has the flows") {
 		t.Errorf("status %d, %s", status, errs)
 	}
 }
@@ -272,8 +312,10 @@ metadata: {name: shop}
 		}
 		got = append(got, r)
 	}
-	if status != exitFailed || errs != "" || len(got) != 5 || got[0].OK || len(got[0].Errors) != 2 || got[1].OK || !got[2].OK || !got[3].OK || got[4].OK ||
-		got[0].Errors[0].Object != "NetworkPolicy shop/p" || !strings.HasPrefix(got[0].Errors[0].Path, "spec.ingress[0].") {
+	if status != exitFailed || errs != "" || len(got) != 5 || got[0].OK || len(got[0].Errors) != 2 || got[1].OK ||
+		!got[2].OK || !got[3].OK || got[4].OK ||
+		got[0].Errors[0].Object != "NetworkPolicy shop/p" ||
+		!strings.HasPrefix(got[0].Errors[0].Path, "spec.ingress[0].") {
 		t.Errorf("status %d, %s%s", status, out, errs)
 	}
 	if _, out, _ := firewall(t, text, "validate", "-old"); strings.Contains(out, "cidr") {
@@ -318,10 +360,12 @@ kind: NetworkPolicy
 metadata: {name: web, namespace: shop}
 spec: {podSelector: {matchLabels: {app: web}}, ingress: [{from: [{podSelector: {matchLabels: {app: cron}}}], ports: [{port: http}]}]}
 `
-	if status, out, errs := firewall(t, text, "explain", "-to", "shop/web"); status != exitOK || out != "shop/cron > shop/web: 80/TCP\n" {
+	status, out, errs := firewall(t, text, "explain", "-to", "shop/web")
+	if status != exitOK || out != "shop/cron > shop/web: 80/TCP\n" {
 		t.Errorf("status %d, %s%s", status, out, errs)
 	}
-	if _, out, _ := firewall(t, text, "matrix", "-json"); !strings.Contains(out, `["shop/db-0"]`) || strings.Contains(out, "web-1") {
+	if _, out, _ := firewall(t, text, "matrix", "-json"); !strings.Contains(out, `["shop/db-0"]`) ||
+		strings.Contains(out, "web-1") {
 		t.Errorf("got %s", out)
 	}
 }
@@ -329,15 +373,19 @@ spec: {podSelector: {matchLabels: {app: web}}, ingress: [{from: [{podSelector: {
 func TestPlan(t *testing.T) {
 	leak.Check(t)
 	status, out, errs := firewall(t, dual, "plan", "-table", "fence", "-pods", "10.0.0.0/24")
-	for _, want := range []string{"table inet fence\n", "10.0.0.0 to 10.0.0.255\n", "    10.0.0.2 : ", "    fd00::2 : "} {
+	for _, want := range []string{
+		"table inet fence\n", "10.0.0.0 to 10.0.0.255\n", "    10.0.0.2 : ", "    fd00::2 : ",
+	} {
 		if status != 0 || !strings.Contains(out, want) {
 			t.Errorf("no %q: status %d, %s%s", want, status, out, errs)
 		}
 	}
-	if status, out, _ := firewall(t, dual+`{"apiVersion":"v1","kind":"Node","metadata":{"name":"elsewhere"}}`, "plan", "-node", "elsewhere"); status != exitOK || strings.Count(out, "    10.0.0.2 : ") != 1 {
+	if status, out, _ := firewall(t, dual+`{"apiVersion":"v1","kind":"Node","metadata":{"name":"elsewhere"}}`, "plan",
+		"-node", "elsewhere"); status != exitOK || strings.Count(out, "    10.0.0.2 : ") != 1 {
 		t.Errorf("guards pods of other nodes: %s", out)
 	}
-	if _, _, errs := firewall(t, "", "plan", "testdata"); strings.Count(errs, "has no address: it is not guarded") != 4 {
+	if _, _, errs := firewall(t, "", "plan", "testdata"); strings.Count(errs,
+		"has no address: it is not guarded") != 4 {
 		t.Errorf("said %s", errs)
 	}
 }
@@ -346,7 +394,8 @@ func TestFaults(t *testing.T) {
 	leak.Check(t)
 	const slip = "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: p, namespace: shop}\nspec: {podSelecter: {}}\n" +
 		"---\napiVersion: v1\nkind: Pod\nmetadata: {name: p, namespace: shop, lables: {}}\n"
-	if status, _, errs := firewall(t, slip, "matrix"); status != exitFailed || !strings.Contains(errs, "stdin:1: ") || !strings.Contains(errs, "podSelecter") ||
+	status, _, errs := firewall(t, slip, "matrix")
+	if status != exitFailed || !strings.Contains(errs, "stdin:1: ") || !strings.Contains(errs, "podSelecter") ||
 		!strings.Contains(errs, "stdin:6: ") || !strings.Contains(errs, "lables") {
 		t.Errorf("slips: status %d, %s", status, errs)
 	}
@@ -388,7 +437,8 @@ func TestFaults(t *testing.T) {
 		{"zones testdata/shop.yaml", 1, "line 2: "},
 		{"zones testdata/nonexistent", 1, "nonexistent"},
 	} {
-		if status, _, errs := firewall(t, "", strings.Fields(c.args)...); status != c.status || !strings.Contains(errs, c.says) {
+		status, _, errs := firewall(t, "", strings.Fields(c.args)...)
+		if status != c.status || !strings.Contains(errs, c.says) {
 			t.Errorf("firewall %s: status %d, %q; want %d, %q", c.args, status, errs, c.status, c.says)
 		}
 	}
@@ -401,7 +451,8 @@ func TestExplainHostNetwork(t *testing.T) {
 		{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "namespace": "x"}, "spec": {"hostNetwork": true}, "status": {"podIPs": [{"ip": "10.0.0.1"}]}},
 		{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "b", "namespace": "x"}, "status": {"podIPs": [{"ip": "10.1.0.1"}]}}]}`
 	for _, name := range []string{"x/a", "10.0.0.1"} {
-		if status, out, errs := firewall(t, pods, "explain", "-to", name); status != exitOK || out != "x/b > "+name+": every port\n" {
+		status, out, errs := firewall(t, pods, "explain", "-to", name)
+		if status != exitOK || out != "x/b > "+name+": every port\n" {
 			t.Errorf("%s: status %d, %s%s", name, status, out, errs)
 		}
 	}
@@ -416,7 +467,8 @@ func TestZones(t *testing.T) {
 	if status, again, errs := firewall(t, table, "zones"); status != exitOK || again != table {
 		t.Errorf("what it prints it reads as\n%s%s", again, errs)
 	}
-	if status, out, errs := firewall(t, "", "zones", "-from", "203.0.113.7@eth0", "-to", "198.51.100.1:9012", "testdata/gateway.txt"); status != exitOK || !strings.Contains(out, "forwarded to 10.2.0.5:8012\n") {
+	if status, out, errs := firewall(t, "", "zones", "-from", "203.0.113.7@eth0", "-to", "198.51.100.1:9012",
+		"testdata/gateway.txt"); status != exitOK || !strings.Contains(out, "forwarded to 10.2.0.5:8012\n") {
 		t.Errorf("a port of a range: status %d, %s%s", status, out, errs)
 	}
 	const shop = "zone trust members\nworld 0 eth0\npods 10 veth*\ndb 20 within:pods pods:app=db\n\nfrom to action what\nworld db accept tcp/5432\n"
@@ -426,7 +478,8 @@ func TestZones(t *testing.T) {
 		t.Fatal(err)
 	}
 	for addr, want := range map[string]int{"10.1.0.2": exitOK, "10.1.0.3": exitFound} {
-		status, out, errs := firewall(t, shop, "zones", "-with", file, "-from", "192.0.2.1@eth0", "-to", addr+":5432@veth1")
+		status, out, errs := firewall(t, shop, "zones", "-with", file, "-from", "192.0.2.1@eth0",
+			"-to", addr+":5432@veth1")
 		if status != want || errs != "" {
 			t.Errorf("%s: status %d, %s%s", addr, status, out, errs)
 		}
@@ -442,9 +495,11 @@ func TestCommandLine(t *testing.T) {
 			t.Errorf("%s: want %q once: %s%s", args, once, out, errs)
 		}
 	}
-	for _, args := range []string{"check -from shop/web-0 -to shop/db-0:sql testdata", "explain -to shop/db-0 testdata", "matrix testdata",
+	for _, args := range []string{
+		"check -from shop/web-0 -to shop/db-0:sql testdata", "explain -to shop/db-0 testdata", "matrix testdata",
 		"diff - testdata", "lint testdata", "validate testdata", "plan testdata", "zones testdata/gateway.txt",
-		"zones -from 203.0.113.7@eth0 -to 10.1.0.7:22@lan testdata/gateway.txt"} {
+		"zones -from 203.0.113.7@eth0 -to 10.1.0.7:22@lan testdata/gateway.txt",
+	} {
 		_, out, errs := firewall(t, "", strings.Fields(args+" -o json")...)
 		if out == "" || slices.ContainsFunc(splitLines(out), func(l string) bool { return !json.Valid([]byte(l)) }) {
 			t.Errorf("%s: %s%s", args, out, errs)
@@ -462,10 +517,12 @@ func TestZonesInUTF16(t *testing.T) {
 
 func TestRunningPodWithUnknownField(t *testing.T) {
 	text := strings.Replace(dual, `"status"`, `"spec": {"later": 1}, "status"`, 1)
-	if status, _, errs := firewall(t, text, "check", "-from", "192.0.2.1", "-to", "n/a:80"); status != exitFound || !strings.Contains(errs, "Pod n/a: spec.later") {
+	status, _, errs := firewall(t, text, "check", "-from", "192.0.2.1", "-to", "n/a:80")
+	if status != exitFound || !strings.Contains(errs, "Pod n/a: spec.later") {
 		t.Errorf("check: status %d, %s", status, errs)
 	}
-	if status, out, _ := firewall(t, text, "validate"); status != exitFailed || !strings.Contains(out, `"path":"spec.later"`) {
+	if status, out, _ := firewall(t, text, "validate"); status != exitFailed ||
+		!strings.Contains(out, `"path":"spec.later"`) {
 		t.Errorf("validate: status %d, %s", status, out)
 	}
 }
@@ -489,7 +546,8 @@ items:
 		{app, "{podSelector: {}}", ": selects a host-network pod (default/host)\n"},
 		{"", "{podSelector: {" + app + "}}", " egress[0]: selects a host-network pod (default/host)\n"},
 	} {
-		if _, out, errs := firewall(t, fmt.Sprintf(text, c.subject, c.peers), "lint"); strings.TrimPrefix(out+errs, "NetworkPolicy default/p") != c.want {
+		_, out, errs := firewall(t, fmt.Sprintf(text, c.subject, c.peers), "lint")
+		if strings.TrimPrefix(out+errs, "NetworkPolicy default/p") != c.want {
 			t.Errorf("%+v: %s%s", c, out, errs)
 		}
 	}

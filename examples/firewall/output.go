@@ -26,7 +26,8 @@ func (c *invocation) warnOnce(format string, args ...any) {
 	}
 }
 
-// describeEffect says "in force" only of rules that nothing on the host is known to hinder. The Enforcer logs the details.
+// describeEffect says "in force" only of rules that nothing on the host is known to hinder. The Enforcer logs the
+// details.
 func describeEffect(hostProblems int) string {
 	if hostProblems > 0 {
 		return fmt.Sprintf("loaded, but the host fails %d of its checks", hostProblems)

@@ -20,9 +20,9 @@ import (
 // nameGrace keeps addresses allowed past their TTL: clients cache them too long, and our copy may expire before theirs.
 const nameGrace = time.Minute
 
-// domainResolver allows the addresses of the domain names in policies. It forwards queries to the machine's resolvers, and
-// allows each answer in the kernel before sending it. For pods that use another resolver, it also queries the names itself
-// whenever they expire.
+// domainResolver allows the addresses of the domain names in policies. It forwards queries to the machine's resolvers,
+// and allows each answer in the kernel before sending it. For pods that use another resolver, it also queries the names
+// itself whenever they expire.
 type domainResolver struct {
 	enforcer  *netpolicy.Enforcer
 	srv       *dns.Server
@@ -50,7 +50,9 @@ func (o *objects) allowedDomains() (list []string) {
 }
 
 // startResolver starts resolving the names in w. It returns nil if there are none and -dns is not set.
-func (c *invocation) startResolver(ctx context.Context, enforcer *netpolicy.Enforcer, w *world) (*domainResolver, error) {
+func (c *invocation) startResolver(
+	ctx context.Context, enforcer *netpolicy.Enforcer, w *world,
+) (*domainResolver, error) {
 	if len(w.domains) == 0 && c.dns == "" {
 		return nil, nil
 	}
@@ -58,8 +60,14 @@ func (c *invocation) startResolver(ctx context.Context, enforcer *netpolicy.Enfo
 	if err != nil {
 		return nil, err
 	}
-	n := &domainResolver{enforcer: enforcer, forwarder: forwarder, domains: w.domains, refreshAfter: map[string]time.Duration{}}
-	n.clients = append([]netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}, c.config.PodPrefixes...)
+	n := &domainResolver{
+		enforcer:     enforcer,
+		forwarder:    forwarder,
+		domains:      w.domains,
+		refreshAfter: map[string]time.Duration{},
+	}
+	n.clients = append([]netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")},
+		c.config.PodPrefixes...)
 	for _, p := range w.pods {
 		for _, a := range p.Addrs {
 			n.clients = append(n.clients, netip.PrefixFrom(a, a.BitLen()))
@@ -69,7 +77,12 @@ func (c *invocation) startResolver(ctx context.Context, enforcer *netpolicy.Enfo
 	if c.dns != "" {
 		listen = append(listen, c.dns)
 	}
-	n.srv, err = dns.Open(dns.Config{Listen: listen, Routes: map[string]dns.Source{".": n.forwarder}, Recursion: n.clients, Answered: n.allowAnswer})
+	n.srv, err = dns.Open(dns.Config{
+		Listen:    listen,
+		Routes:    map[string]dns.Source{".": n.forwarder},
+		Recursion: n.clients,
+		Answered:  n.allowAnswer,
+	})
 	if err != nil {
 		return nil, errors.Join(err, n.forwarder.Close())
 	}
@@ -91,11 +104,12 @@ func (n *domainResolver) needsRestart(c *invocation, w *world) bool {
 	if n == nil {
 		return len(w.domains) > 0 || c.dns != ""
 	}
-	return !slices.Equal(n.domains, w.domains) || c.dns != "" && slices.ContainsFunc(w.pods, func(p clusterparts.Pod) bool {
-		return slices.ContainsFunc(p.Addrs, func(a netip.Addr) bool {
-			return !slices.ContainsFunc(n.clients, func(f netip.Prefix) bool { return f.Contains(a) })
+	return !slices.Equal(n.domains, w.domains) ||
+		c.dns != "" && slices.ContainsFunc(w.pods, func(p clusterparts.Pod) bool {
+			return slices.ContainsFunc(p.Addrs, func(a netip.Addr) bool {
+				return !slices.ContainsFunc(n.clients, func(f netip.Prefix) bool { return f.Contains(a) })
+			})
 		})
-	})
 }
 
 func (n *domainResolver) stopResolver() error {
@@ -107,7 +121,9 @@ func (n *domainResolver) stopResolver() error {
 	return errors.Join(n.srv.Close(), n.forwarder.Close())
 }
 
-func (n *domainResolver) allowAnswer(ctx context.Context, _ netip.Addr, name string, addrs []netip.Addr, ttl time.Duration) error {
+func (n *domainResolver) allowAnswer(
+	ctx context.Context, _ netip.Addr, name string, addrs []netip.Addr, ttl time.Duration,
+) error {
 	n.mu.Lock()
 	name = strings.TrimSuffix(name, ".")
 	if before, ok := n.refreshAfter[name]; !ok || ttl < before {

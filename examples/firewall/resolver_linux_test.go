@@ -26,7 +26,11 @@ func (l *lab) nameserver(host string, records map[string]string) (zone *dns.Zone
 		must(zone.Set(name, dns.Record{Type: "A", Data: addr, TTL: time.Second}))
 	}
 	must(zone.Sync(1))
-	srv, err := dns.Open(dns.Config{Listen: []string{host + ":53"}, Routes: map[string]dns.Source{"example.": zone}, Network: l.node})
+	srv, err := dns.Open(dns.Config{
+		Listen:  []string{host + ":53"},
+		Routes:  map[string]dns.Source{"example.": zone},
+		Network: l.node,
+	})
 	must(err)
 	l.t.Cleanup(func() { srv.Close() })
 	conf = filepath.Join(l.t.TempDir(), "resolv.conf")
@@ -34,7 +38,8 @@ func (l *lab) nameserver(host string, records map[string]string) (zone *dns.Zone
 	return zone, conf
 }
 
-// startWithDomain starts a firewall under which pods may connect to a domain name alone. Another one may be allowed later.
+// startWithDomain starts a firewall under which pods may connect to a domain name alone. Another one may be allowed
+// later.
 func (l *lab) startWithDomain(name string, args ...string) (p *process, allow func(name string)) {
 	l.t.Helper()
 	file := filepath.Join(l.t.TempDir(), "policy.yaml")

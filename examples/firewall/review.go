@@ -60,7 +60,8 @@ func runDiff(_ context.Context, c *invocation) (int, error) {
 	opened, closed := netpolicy.Diff(both[0], both[1])
 	if c.json {
 		if err := json.NewEncoder(c.stdout).Encode(map[string][]netpolicy.Flows{
-			"opened": append([]netpolicy.Flows{}, opened...), "closed": append([]netpolicy.Flows{}, closed...), // none is [], not null
+			// None is [], not null.
+			"opened": append([]netpolicy.Flows{}, opened...), "closed": append([]netpolicy.Flows{}, closed...),
 		}); err != nil {
 			return exitFailed, err
 		}
@@ -87,7 +88,8 @@ func runLint(_ context.Context, c *invocation) (int, error) {
 	code := exitOK
 	for _, f := range w.policies.LintWithServices(c.decodeServices(w)) {
 		code = exitFound
-		if err := c.printResult(fields{"problem": f.Problem, "by": ruleNames(f.By), "detail": f.Detail}, f.String()); err != nil {
+		err := c.printResult(fields{"problem": f.Problem, "by": ruleNames(f.By), "detail": f.Detail}, f.String())
+		if err != nil {
 			return exitFailed, err
 		}
 	}
@@ -127,7 +129,11 @@ func runValidate(_ context.Context, c *invocation) (int, error) {
 		if err == nil {
 			err = o.addManifest(m)
 		}
-		r := validationResult{Source: m.Source, Errors: append(flattenFaults(err), o.unreadFields()...), Skipped: o.skipped}
+		r := validationResult{
+			Source:  m.Source,
+			Errors:  append(flattenFaults(err), o.unreadFields()...),
+			Skipped: o.skipped,
+		}
 		r.OK = len(r.Errors) == 0
 		if k := o.objectName(); k != "" && seen[k] {
 			r.OK, r.Errors = false, []fault{{k, "", "duplicate name"}}
@@ -172,7 +178,8 @@ func flattenFaults(err error) (list []fault) {
 			list = append(list, flattenFaults(e)...)
 		}
 	default:
-		if fe := (*clusterparts.FieldError)(nil); errors.As(err, &fe) { // strip the wrapper that adds the source position
+		if fe := (*clusterparts.FieldError)(nil); errors.As(err, &fe) {
+			// Strip the wrapper that adds the source position.
 			return flattenFaults(errors.Unwrap(err))
 		}
 		list = []fault{{Reason: err.Error()}}

@@ -96,16 +96,25 @@ type session struct {
 // interactively.
 func answerLines(c *invocation) (int, error) {
 	if slices.Contains(c.paths, "-") {
-		return exitUsage, errors.New("standard input has the flows: name the manifests' files, or put them into lines, as {\"apply\":[…]}")
+		return exitUsage, errors.New(
+			"standard input has the flows: name the manifests' files, or put them into lines, as {\"apply\":[…]}",
+		)
 	}
 	if f, ok := c.stdin.(*os.File); ok && cli.IsTerminal(f) {
-		fmt.Fprintln(c.stderr, `firewall: reading flows, such as {"from":"shop/web-0","to":"shop/db-0","port":5432}; -from and -to ask about one`)
+		fmt.Fprintln(c.stderr,
+			`firewall: reading flows, such as {"from":"shop/web-0","to":"shop/db-0","port":5432}; -from and -to ask about one`)
 	}
 	tracker, err := netpolicy.NewTracker(netpolicy.TrackerConfig{})
 	if err != nil {
 		return exitFailed, err
 	}
-	s := &session{c: c, tracker: tracker, known: map[string]bool{}, pods: map[string]clusterparts.Pod{}, now: time.Unix(0, 0)}
+	s := &session{
+		c:       c,
+		tracker: tracker,
+		known:   map[string]bool{},
+		pods:    map[string]clusterparts.Pod{},
+		now:     time.Unix(0, 0),
+	}
 	if len(c.paths) > 0 {
 		o, err := c.readObjects(c.paths...)
 		if err == nil {
@@ -308,7 +317,9 @@ func (s *session) deleteObjects(list oneOrMany) error {
 			}
 		}
 		if !s.known[name] {
-			return fmt.Errorf("delete[%d]: there is no %q; an object is named by its manifest, or as \"Pod shop/web-0\"", i, name)
+			return fmt.Errorf(
+				"delete[%d]: there is no %q; an object is named by its manifest, or as \"Pod shop/web-0\"", i, name,
+			)
 		}
 		names = append(names, name)
 	}

@@ -18,8 +18,10 @@ import (
 )
 
 func zonesFlags(f *flag.FlagSet, c *invocation) {
-	f.StringVar(&c.from, "from", "", "source and incoming interface, `address@interface`; without an interface: this machine")
-	f.StringVar(&c.to, "to", "", "destination and outgoing interface, `address:port@interface`; without an interface: this machine")
+	f.StringVar(&c.from, "from", "",
+		"source and incoming interface, `address@interface`; without an interface: this machine")
+	f.StringVar(&c.to, "to", "",
+		"destination and outgoing interface, `address:port@interface`; without an interface: this machine")
 	f.StringVar(&c.proto, "proto", "TCP", "`protocol`: TCP, UDP, SCTP, or one without ports, such as ping")
 	f.BoolVar(&c.apply, "apply", false, "put the table in force until interrupted, as root or with CAP_NET_ADMIN")
 	withFlag(f, c, "`manifests` of the pods that zones select; may be given several times")
@@ -53,7 +55,16 @@ func runZones(ctx context.Context, c *invocation) (int, error) {
 	}
 	fw = fw.With(pods...)
 	d := fw.Allowed(p)
-	result := fields{"allow": d.Allow(), "action": d.Action, "from": d.From, "to": d.To, "why": d.Why, "rule": d.Rule, "target": d.Target, "masquerade": d.Masquerade}
+	result := fields{
+		"allow":      d.Allow(),
+		"action":     d.Action,
+		"from":       d.From,
+		"to":         d.To,
+		"why":        d.Why,
+		"rule":       d.Rule,
+		"target":     d.Target,
+		"masquerade": d.Masquerade,
+	}
 	if err := c.printResult(result, fw.Explain(p)); err != nil {
 		return exitFailed, err
 	}
@@ -70,7 +81,9 @@ func (c *invocation) loadZones() (*zones.Firewall, []clusterparts.Pod, error) {
 		return nil, nil, err
 	}
 	fw, err := zones.Parse(text)
-	if err == nil && len(c.with) == 0 && slices.ContainsFunc(fw.Zones(), func(z zones.Zone) bool { return z.Pods != nil }) {
+	if err == nil && len(c.with) == 0 && slices.ContainsFunc(fw.Zones(), func(z zones.Zone) bool {
+		return z.Pods != nil
+	}) {
 		c.warnOnce("zones select pods, but there are none: name their manifests with -with")
 	}
 	if err != nil || len(c.with) == 0 {
@@ -131,7 +144,13 @@ func (c *invocation) enforceZones(ctx context.Context) (code int, err error) {
 	if err != nil {
 		return exitFailed, err
 	}
-	cfg := zones.Config{NetNS: c.config.NetNS, Table: c.config.Table, Logger: c.config.Logger, Cut: c.config.Cut, OnClose: zones.Remove}
+	cfg := zones.Config{
+		NetNS:   c.config.NetNS,
+		Table:   c.config.Table,
+		Logger:  c.config.Logger,
+		Cut:     c.config.Cut,
+		OnClose: zones.Remove,
+	}
 	if c.config.OnClose == netpolicy.Keep {
 		cfg.OnClose = zones.Keep
 	}
@@ -187,8 +206,10 @@ func (c *invocation) enforceZones(ctx context.Context) (code int, err error) {
 }
 
 func (c *invocation) printZoneCounters(fw *zones.Firewall, n zones.Counters) error {
-	lines := []string{fmt.Sprintf("packets refused: %d by no rule, %d spoofed, %d from or to no zone, %d beyond a limit, %d of flows that were cut",
-		n.NoRule.Packets, n.Spoofed.Packets, n.Nowhere.Packets, n.Limited.Packets, n.Cut.Packets)}
+	lines := []string{
+		fmt.Sprintf("packets refused: %d by no rule, %d spoofed, %d from or to no zone, %d beyond a limit, %d of flows that were cut",
+			n.NoRule.Packets, n.Spoofed.Packets, n.Nowhere.Packets, n.Limited.Packets, n.Cut.Packets),
+	}
 	byRules := []fields{}
 	for i, r := range fw.Rules() {
 		if n.Rules[i].Packets > 0 {
@@ -196,7 +217,13 @@ func (c *invocation) printZoneCounters(fw *zones.Firewall, n zones.Counters) err
 			byRules = append(byRules, fields{"packets": n.Rules[i].Packets, "rule": r})
 		}
 	}
-	refused := fields{"noRule": n.NoRule.Packets, "spoofed": n.Spoofed.Packets, "nowhere": n.Nowhere.Packets, "limited": n.Limited.Packets,
-		"cut": n.Cut.Packets, "untracked": n.Untracked.Packets}
+	refused := fields{
+		"noRule":    n.NoRule.Packets,
+		"spoofed":   n.Spoofed.Packets,
+		"nowhere":   n.Nowhere.Packets,
+		"limited":   n.Limited.Packets,
+		"cut":       n.Cut.Packets,
+		"untracked": n.Untracked.Packets,
+	}
 	return c.printResult(fields{"refused": refused, "byRules": byRules}, strings.Join(lines, "\n"))
 }

@@ -12,7 +12,9 @@ import (
 	"text/tabwriter"
 )
 
-var errNothingToServe = errors.New("nothing to serve: no Gateway has a usable listener, and there is none for Ingresses")
+var errNothingToServe = errors.New(
+	"nothing to serve: no Gateway has a usable listener, and there is none for Ingresses",
+)
 
 // checkManifests prints the conditions and notes on standard output, and the problems on standard error.
 func checkManifests(ctx context.Context, in *input, opt options, stdout io.Writer) error {
@@ -63,7 +65,8 @@ func printConditions(stdout io.Writer, r report) error {
 		case len(groups) > 0: // the others have no conditions, such as an Ingress
 		case len(o.Faults) > 0:
 			fmt.Fprintf(table, "%s\t\tinvalid\n", o.Object)
-		case o.Status == nil && strings.Contains(strings.Fields(o.Object)[0], "."): // the kind of a foreign policy has its group
+		case o.Status == nil && strings.Contains(strings.Fields(o.Object)[0], "."):
+			// The kind of a foreign policy has its group.
 			fmt.Fprintf(table, "%s\t\tnot enforced\n", o.Object)
 		case len(o.Problems) > 0:
 			fmt.Fprintf(table, "%s\t\tnot served as written\n", o.Object)

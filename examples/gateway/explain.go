@@ -56,8 +56,14 @@ func explainRequest(ctx context.Context, in *input, opt options, stdout io.Write
 	e := routes.Explain(opt.request)
 	if opt.json {
 		out := explanationJSON{
-			Listener: e.Listener, Route: e.Route, Backends: e.Backends, Target: e.Target, Checks: e.Checks, Status: e.Status, Reason: e.Reason,
-			Others: []mismatchJSON{},
+			Listener: e.Listener,
+			Route:    e.Route,
+			Backends: e.Backends,
+			Target:   e.Target,
+			Checks:   e.Checks,
+			Status:   e.Status,
+			Reason:   e.Reason,
+			Others:   []mismatchJSON{},
 		}
 		for _, other := range e.Others {
 			out.Others = append(out.Others, mismatchJSON(other))

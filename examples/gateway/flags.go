@@ -105,28 +105,34 @@ func parseFlags(command string, args []string, stderr io.Writer) (options, error
 
 // declareKubeFlags declares the flags that decide what manifests mean. Call finish after parsing.
 func declareKubeFlags(f *flag.FlagSet, o *kube.Options) (finish func()) {
-	f.StringVar(&o.ClassName, "class", "clusterparts", "`name` of a GatewayClass and IngressClass that is served without a manifest")
-	f.StringVar(&o.ControllerName, "controller", kube.DefaultControllerName, "`name` of the controller whose classes are served")
+	f.StringVar(&o.ClassName, "class", "clusterparts",
+		"`name` of a GatewayClass and IngressClass that is served without a manifest")
+	f.StringVar(&o.ControllerName, "controller", kube.DefaultControllerName,
+		"`name` of the controller whose classes are served")
 	address := netip.AddrFrom4([4]byte{127, 0, 0, 1})
-	f.TextVar(&address, "address", address, "`IP` to listen on, unless a Gateway has addresses; 0.0.0.0 or :: for all of this machine")
+	f.TextVar(&address, "address", address,
+		"`IP` to listen on, unless a Gateway has addresses; 0.0.0.0 or :: for all of this machine")
 	ports := map[uint16]uint16{}
-	f.Func("port", "listen on another port than the manifests say, as `80=8080`; 0 takes a free one; may be given several times", func(s string) error {
-		left, right, _ := strings.Cut(s, "=")
-		from, errFrom := strconv.ParseUint(left, 10, 16)
-		to, errTo := strconv.ParseUint(right, 10, 16)
-		if errFrom != nil || errTo != nil || from == 0 {
-			return errors.New("must be two ports, such as 80=8080")
-		}
-		ports[uint16(from)] = uint16(to)
-		return nil
-	})
+	f.Func("port",
+		"listen on another port than the manifests say, as `80=8080`; 0 takes a free one; may be given several times",
+		func(s string) error {
+			left, right, _ := strings.Cut(s, "=")
+			from, errFrom := strconv.ParseUint(left, 10, 16)
+			to, errTo := strconv.ParseUint(right, 10, 16)
+			if errFrom != nil || errTo != nil || from == 0 {
+				return errors.New("must be two ports, such as 80=8080")
+			}
+			ports[uint16(from)] = uint16(to)
+			return nil
+		})
 	f.Func("waive", "`name` of an annotation, or Kind.group of a policy, to ignore although it may be a guard; "+
 		"may end in * and in @namespace/name, and be given several times", func(s string) error {
 		o.Waive = append(o.Waive, s)
 		return nil
 	})
 	o.DefaultAnnotations = map[string]string{}
-	f.Func("annotation", "an annotation of ingress-nginx for each Ingress that lacks it, as `ssl-redirect=true`; may be given several times",
+	f.Func("annotation",
+		"an annotation of ingress-nginx for each Ingress that lacks it, as `ssl-redirect=true`; may be given several times",
 		func(s string) error {
 			name, value, ok := strings.Cut(s, "=")
 			if !ok {
@@ -135,7 +141,8 @@ func declareKubeFlags(f *flag.FlagSet, o *kube.Options) (finish func()) {
 			o.DefaultAnnotations[name] = value
 			return nil
 		})
-	f.Func("external-host", "`host` that an ExternalName or auth-url may lead to, such as *.example.com or *; may be given several times",
+	f.Func("external-host",
+		"`host` that an ExternalName or auth-url may lead to, such as *.example.com or *; may be given several times",
 		func(s string) error {
 			o.ExternalHosts = append(o.ExternalHosts, s)
 			return nil
@@ -156,7 +163,8 @@ func declareKubeFlags(f *flag.FlagSet, o *kube.Options) (finish func()) {
 			return
 		}
 		for _, l := range []gateway.Listener{
-			{Name: "Ingress/http", Protocol: gateway.HTTP, PublicPort: 80}, {Name: "Ingress/https", Protocol: gateway.HTTPS, PublicPort: 443},
+			{Name: "Ingress/http", Protocol: gateway.HTTP, PublicPort: 80},
+			{Name: "Ingress/https", Protocol: gateway.HTTPS, PublicPort: 443},
 		} {
 			l.Addr = fmt.Sprint(":", o.ListenPort(l.PublicPort))
 			if !address.IsUnspecified() {
@@ -169,12 +177,16 @@ func declareKubeFlags(f *flag.FlagSet, o *kube.Options) (finish func()) {
 
 func declareServeFlags(f *flag.FlagSet, opt *options) {
 	cli.OutputFlag(f, &opt.json, "the listeners and the access log, which is otherwise in the combined format")
-	f.StringVar(&opt.accessLog, "access-log", "-", "`file` to append the access log to; - is standard output, and off is none")
-	f.StringVar(&opt.metrics, "metrics", "", "`address` for metrics, endpoints, status and health, such as 127.0.0.1:9090 (default: none)")
+	f.StringVar(&opt.accessLog, "access-log", "-",
+		"`file` to append the access log to; - is standard output, and off is none")
+	f.StringVar(&opt.metrics, "metrics", "",
+		"`address` for metrics, endpoints, status and health, such as 127.0.0.1:9090 (default: none)")
 	f.DurationVar(&opt.grace, "grace", 10*time.Second, "`time` for requests to finish after an interrupt")
 	declareTimeout(f, &opt.gateway.Limits.Idle, "idle-timeout", "a request may make no progress (default 1m)")
-	declareTimeout(f, &opt.gateway.Limits.TunnelIdle, "tunnel-timeout", "a WebSocket, gRPC call or TCP connection may be silent (default 1h)")
-	f.Func("cookie-key-file", "`file` with at least 16 secret bytes, the same for all instances, that keep sticky sessions (default: random)",
+	declareTimeout(f, &opt.gateway.Limits.TunnelIdle, "tunnel-timeout",
+		"a WebSocket, gRPC call or TCP connection may be silent (default 1h)")
+	f.Func("cookie-key-file",
+		"`file` with at least 16 secret bytes, the same for all instances, that keep sticky sessions (default: random)",
 		func(path string) error {
 			key, err := os.ReadFile(path)
 			opt.gateway.CookieKey = bytes.TrimSpace(key)
@@ -185,11 +197,12 @@ func declareServeFlags(f *flag.FlagSet, opt *options) {
 		})
 	f.StringVar(&opt.gateway.Node, "node", "", "`name` of this node, for topology hints")
 	f.StringVar(&opt.gateway.Zone, "zone", "", "`name` of this node's zone")
-	f.Func("trusted-proxy", "`prefix` of proxies whose X-Forwarded-* headers are believed; may be given several times", func(s string) error {
-		p, err := netip.ParsePrefix(s)
-		opt.gateway.TrustedProxies = append(opt.gateway.TrustedProxies, p)
-		return err
-	})
+	f.Func("trusted-proxy", "`prefix` of proxies whose X-Forwarded-* headers are believed; may be given several times",
+		func(s string) error {
+			p, err := netip.ParsePrefix(s)
+			opt.gateway.TrustedProxies = append(opt.gateway.TrustedProxies, p)
+			return err
+		})
 	f.BoolVar(&opt.verbose, "v", false, "log more to standard error")
 }
 

@@ -13,8 +13,8 @@ import (
 
 var errHeld = errors.New("what cannot be read may guard the rest")
 
-// holdManifests is a reload while a file cannot be parsed. Any change could hand out what that file guards, so only endpoints
-// follow. A guard that has been added meanwhile must not wait either: its requests get 500.
+// holdManifests is a reload while a file cannot be parsed. Any change could hand out what that file guards, so only
+// endpoints follow. A guard that has been added meanwhile must not wait either: its requests get 500.
 func (s *server) holdManifests(next contents) error {
 	wanted, err := kube.Translate(next.toSnapshot(), s.opt.kube)
 	if err != nil {
@@ -48,10 +48,17 @@ func closeHeldGuards(spec, held *gateway.Spec) {
 		if old, _ := guardOf(served[r.Name]); !isGuarded || reflect.DeepEqual(guard, old) {
 			continue
 		}
-		route := gateway.Route{Name: r.Name + "/held", Hosts: r.Hosts, OneLabelWildcards: r.OneLabelWildcards, Matches: r.Matches, Backends: refusal}
+		route := gateway.Route{
+			Name:              r.Name + "/held",
+			Hosts:             r.Hosts,
+			OneLabelWildcards: r.OneLabelWildcards,
+			Matches:           r.Matches,
+			Backends:          refusal,
+		}
 		for _, name := range r.Listeners {
 			if !isListener[name] {
-				name, _, _ = strings.Cut(name, "@") // a host that is to get a listener of its own is still on the common one
+				// A host that is to get a listener of its own is still on the common one.
+				name, _, _ = strings.Cut(name, "@")
 			}
 			if isListener[name] {
 				route.Listeners = append(route.Listeners, name)
@@ -72,7 +79,14 @@ func closeHeldGuards(spec, held *gateway.Spec) {
 
 // guardOf returns the part of a route that says which requests it keeps from a backend.
 func guardOf(r gateway.Route) (guard gateway.Route, isGuarded bool) {
-	guard = gateway.Route{Listeners: r.Listeners, Hosts: r.Hosts, Matches: r.Matches, Access: r.Access, RateLimits: r.RateLimits, Redirect: r.Redirect}
+	guard = gateway.Route{
+		Listeners:  r.Listeners,
+		Hosts:      r.Hosts,
+		Matches:    r.Matches,
+		Access:     r.Access,
+		RateLimits: r.RateLimits,
+		Redirect:   r.Redirect,
+	}
 	if isRefused(r.Backends) {
 		guard.Backends = r.Backends
 	}

@@ -1,5 +1,5 @@
-// Gateway is a reverse proxy that serves Gateway API and Ingress manifests from files, and follows their changes. It also checks
-// them, and explains which route a request would take.
+// Gateway is a reverse proxy that serves Gateway API and Ingress manifests from files, and follows their changes. It
+// also checks them, and explains which route a request would take.
 //
 //	go run ./examples/gateway examples/gateway/testdata/shop
 //	go run ./examples/gateway check examples/gateway/testdata/shop
@@ -32,7 +32,11 @@ func main() {
 var commands = []string{"serve", "check", "explain"}
 
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	return cli.Tool{Name: "gateway", Commands: commands, Dispatch: dispatchCommand}.Run(ctx, args, stdin, stdout, stderr)
+	return cli.Tool{
+		Name:     "gateway",
+		Commands: commands,
+		Dispatch: dispatchCommand,
+	}.Run(ctx, args, stdin, stdout, stderr)
 }
 
 // errAnswerIsNo ends a command whose output already says why.

@@ -49,7 +49,8 @@ func TestReadme(t *testing.T) {
 	}
 	for _, step := range steps {
 		command, want, _ := strings.Cut(step, "\n")
-		code, stdout, stderr := runCommand(t, "", strings.Fields(strings.ReplaceAll(command, "examples/gateway/", ""))...)
+		code, stdout, stderr := runCommand(t,
+			"", strings.Fields(strings.ReplaceAll(command, "examples/gateway/", ""))...)
 		if code != 0 || stdout != want || stderr != "" {
 			t.Errorf("%s: status %d, printed\n%s%s\nwant\n%s", command, code, stdout, stderr, want)
 		}
@@ -68,16 +69,23 @@ func TestCheckNamesWhatIsWrong(t *testing.T) {
 		{"Ingress without the flag", readSample(t, "ingress.yaml"), "", "not served", "needs the flag -ingress"},
 		{"Ingress without its service", readSample(t, "ingress.yaml", "{name: web, port", "{name: gone, port"), "-ingress", "not served", "gone"},
 		{
-			"foreign annotation", readSample(t, "ingress.yaml", "shop}", "shop, annotations: {nginx.ingress.kubernetes.io/auth-type: basic}}"),
-			"-ingress", "not served as written", "auth-type",
+			"foreign annotation",
+			readSample(t, "ingress.yaml", "shop}",
+				"shop, annotations: {nginx.ingress.kubernetes.io/auth-type: basic}}"),
+			"-ingress",
+			"not served as written",
+			"auth-type",
 		},
 		{"foreign policy", edit() + foreignPolicy, "", "not enforced", "SecurityPolicy.gateway.envoyproxy.io shop/login: spec: is not enforced"},
 		{
 			"guard behind an open twin",
 			readSample(t, "ingress.yaml", "shop}", "shop, creationTimestamp: '2020-01-01T00:00:00Z'}") + "---\n" +
-				readSample(t, "ingress.yaml", "web, namespace: shop}", "private, namespace: shop, creationTimestamp: '2021-01-01T00:00:00Z', "+
-					"annotations: {nginx.ingress.kubernetes.io/whitelist-source-range: 192.0.2.0/24}}"),
-			"-ingress", "not served as written", "Ingress shop/private: spec.rules[0].http.paths[0].path: gets no requests: Ingress shop/web",
+				readSample(t, "ingress.yaml", "web, namespace: shop}",
+					"private, namespace: shop, creationTimestamp: '2021-01-01T00:00:00Z', "+
+						"annotations: {nginx.ingress.kubernetes.io/whitelist-source-range: 192.0.2.0/24}}"),
+			"-ingress",
+			"not served as written",
+			"Ingress shop/private: spec.rules[0].http.paths[0].path: gets no requests: Ingress shop/web",
 		},
 		{"only services", "", "", "OBJECT", "nothing to serve"},
 	} {
@@ -97,17 +105,20 @@ const foreignPolicy = `
 
 func TestCheckAndExplainTellWhatAnnotationsDo(t *testing.T) {
 	const prefix = "nginx.ingress.kubernetes.io/"
-	ingress := readSample(t, "ingress.yaml", "shop}", "shop, annotations: {"+prefix+"rewrite-target: /v2, "+prefix+"limit-rps: '1', "+
-		prefix+"auth-url: 'https://sso.example.com', "+prefix+"server-alias: x}}")
+	ingress := readSample(t, "ingress.yaml",
+		"shop}", "shop, annotations: {"+prefix+"rewrite-target: /v2, "+prefix+"limit-rps: '1', "+
+			prefix+"auth-url: 'https://sso.example.com', "+prefix+"server-alias: x}}")
 	for _, c := range []struct{ manifests, args, want string }{
 		{ingress, "check -ingress -external-host *.example.com", prefix + "limit-rps: a request beyond"},
 		{
-			ingress, "explain http://x/?a -ingress -external-host * -annotation force-ssl-redirect=true -annotation backend-protocol=HTTPS",
+			ingress,
+			"explain http://x/?a -ingress -external-host * -annotation force-ssl-redirect=true -annotation backend-protocol=HTTPS",
 			"to shop/web:80 by unverified TLS as /v2?a, but asks for HTTPS (308), the consent of sso.example.com:443",
 		},
 		{readSample(t, "shop/gateway.yaml") + foreignPolicy, "check -waive SecurityPolicy.gateway.envoyproxy.io", "Accepted"},
 	} {
-		code, stdout, stderr := runCommand(t, c.manifests, append(strings.Fields(c.args), "-", "testdata/shop/services.yaml")...)
+		code, stdout, stderr := runCommand(t, c.manifests,
+			append(strings.Fields(c.args), "-", "testdata/shop/services.yaml")...)
 		if code != 0 || !strings.Contains(stdout, c.want) {
 			t.Errorf("%s: status %d, want 0 with %q:\n%s%s", c.args, code, c.want, stdout, stderr)
 		}
@@ -121,7 +132,8 @@ func TestCheckAsJSON(t *testing.T) {
 	if err := json.Unmarshal([]byte(stdout), &r); err != nil || code != 1 || len(r.Objects) != 2 {
 		t.Fatalf("status %d, %v: %s", code, err, stdout)
 	}
-	if route := r.Objects[1]; len(route.Problems) != 1 || route.Status.Parents[0].Conditions.Find("ResolvedRefs").Reason != "BackendNotFound" {
+	route := r.Objects[1]
+	if len(route.Problems) != 1 || route.Status.Parents[0].Conditions.Find("ResolvedRefs").Reason != "BackendNotFound" {
 		t.Errorf("the route is not as expected in %s", stdout)
 	}
 }
@@ -140,9 +152,11 @@ func TestExplain(t *testing.T) {
 		{"http://127.0.0.1/ -H Host:shop.example.com -H x-canary:yes", 0, "a", "HTTPRoute/shop/web/canary"},
 		{"http://127.0.0.1/", 1, "a", ""},
 	} {
-		code, stdout, stderr := runCommand(t, twoListeners, strings.Fields("explain -json "+c.args+" - testdata/shop/services.yaml")...)
+		code, stdout, stderr := runCommand(t, twoListeners,
+			strings.Fields("explain -json "+c.args+" - testdata/shop/services.yaml")...)
 		var e explanationJSON
-		if err := json.Unmarshal([]byte(stdout), &e); err != nil || code != c.code || e.Listener != "Gateway/shop/public/"+c.listener || e.Route != c.route {
+		err := json.Unmarshal([]byte(stdout), &e)
+		if err != nil || code != c.code || e.Listener != "Gateway/shop/public/"+c.listener || e.Route != c.route {
 			t.Errorf("%s: status %d: %s%s", c.args, code, stdout, stderr)
 		}
 	}
@@ -175,7 +189,8 @@ func TestCommandLine(t *testing.T) {
 		{"testdata/shop -metrics nonsense", 1, "-metrics"},
 		{"testdata/shop -access-log testdata/none/log", 1, "-access-log"},
 	} {
-		if code, stdout, stderr := runCommand(t, "", strings.Fields(c.args)...); code != c.code || !strings.Contains(stdout+stderr, c.want) {
+		code, stdout, stderr := runCommand(t, "", strings.Fields(c.args)...)
+		if code != c.code || !strings.Contains(stdout+stderr, c.want) {
 			t.Errorf("%s: status %d, want %d and %q:\n%s%s", c.args, code, c.code, c.want, stdout, stderr)
 		}
 	}

@@ -69,7 +69,8 @@ func decodeObject(m manifests.Object) (clusterparts.Keyed, error) {
 	return namedObject{o}, m.LocateFaults(err)
 }
 
-// invalidObjects are what package kube needs to fail closed: without its BackendTLSPolicy, a backend would get plain text.
+// invalidObjects are what package kube needs to fail closed: without its BackendTLSPolicy, a backend would get plain
+// text.
 func (in *input) invalidObjects() (objects []kube.Object) {
 	for _, v := range in.Invalid() {
 		if o, is := v.(namedObject); is && o.Object.Key() != "" {
@@ -134,7 +135,10 @@ func (in *input) translateManifests(ctx context.Context, opt options) (*kube.Tra
 func warningsOfRoutes(routes *gateway.Routes) (warnings []clusterparts.FieldError) {
 	for _, w := range routes.Warnings() {
 		parts := strings.SplitN(w.Route, "/", 4)
-		warnings = append(warnings, clusterparts.FieldError{Object: parts[0] + " " + parts[1] + "/" + parts[2], Reason: w.String()})
+		warnings = append(warnings, clusterparts.FieldError{
+			Object: parts[0] + " " + parts[1] + "/" + parts[2],
+			Reason: w.String(),
+		})
 	}
 	return warnings
 }

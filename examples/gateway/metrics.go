@@ -41,10 +41,19 @@ func (s *server) serveMetricsPage(address string) (*http.Server, error) {
 		}
 		serveJSON(w, endpoints)
 	})
-	mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) { serveJSON(w, s.report.Load().whole()) })
-	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { serveHealth(w, s.gateway.Err() == nil) })
+	mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) {
+		serveJSON(w, s.report.Load().whole())
+	})
+	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
+		serveHealth(w, s.gateway.Err() == nil)
+	})
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) { serveHealth(w, s.gateway.Ready()) })
-	page := &http.Server{Addr: l.Addr().String(), Handler: mux, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute}
+	page := &http.Server{
+		Addr:              l.Addr().String(),
+		Handler:           mux,
+		ReadHeaderTimeout: 10 * time.Second,
+		IdleTimeout:       2 * time.Minute,
+	}
 	go page.Serve(l) //nolint:errcheck // returns after Close
 	return page, nil
 }
@@ -103,16 +112,23 @@ type endpointMetrics struct {
 func (s *server) collectMetrics() metrics {
 	m := metrics{
 		Stats: s.gateway.Stats(), Backend: map[string]backendMetrics{},
-		Manifests: manifestMetrics{Stats: s.controller.Stats(), Faults: s.faults.Load(), Problems: len(s.report.Load().problems)},
+		Manifests: manifestMetrics{
+			Stats:    s.controller.Stats(),
+			Faults:   s.faults.Load(),
+			Problems: len(s.report.Load().problems),
+		},
 	}
 	for _, e := range s.gateway.Endpoints() {
 		if m.Backend[e.Backend].Endpoint == nil {
 			m.Backend[e.Backend] = backendMetrics{Endpoint: map[string]endpointMetrics{}}
 		}
-		sum := m.Backend[e.Backend].Endpoint[e.Addr] // routes with different settings for a backend each have the endpoint
+		// Routes with different settings for a backend each have the endpoint.
+		sum := m.Backend[e.Backend].Endpoint[e.Addr]
 		m.Backend[e.Backend].Endpoint[e.Addr] = endpointMetrics{
 			Up:       sum.Up || !e.Draining && !e.Unhealthy && !e.Ejected,
-			InFlight: sum.InFlight + e.InFlight, Requests: sum.Requests + e.Requests, Failures: sum.Failures + e.Failures,
+			InFlight: sum.InFlight + e.InFlight,
+			Requests: sum.Requests + e.Requests,
+			Failures: sum.Failures + e.Failures,
 		}
 	}
 	return m

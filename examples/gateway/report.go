@@ -27,7 +27,12 @@ type objectReport struct {
 func describeObject(o kube.Object) string { return o.Kind() + " " + namedObject{o}.Key() }
 
 // newReport has the objects that have a status, a fault or a problem, ordered by kind and name.
-func newReport(objects []kube.Object, findStatus func(string) (kube.Status, bool), warnings []clusterparts.FieldError, opt kube.Options) report {
+func newReport(
+	objects []kube.Object,
+	findStatus func(string) (kube.Status, bool),
+	warnings []clusterparts.FieldError,
+	opt kube.Options,
+) report {
 	byName := map[string]*objectReport{}
 	entryOf := func(name string) *objectReport {
 		if byName[name] == nil {
@@ -50,7 +55,8 @@ func newReport(objects []kube.Object, findStatus func(string) (kube.Status, bool
 		}
 	}
 	for _, w := range warnings {
-		if e, text := entryOf(w.Object), strings.TrimPrefix(w.Error(), w.Object+": "); !slices.Contains(e.Faults, text) {
+		e, text := entryOf(w.Object), strings.TrimPrefix(w.Error(), w.Object+": ")
+		if !slices.Contains(e.Faults, text) {
 			e.Problems = append(e.Problems, text)
 		}
 	}
@@ -71,22 +77,28 @@ func (r report) addNotes(notes []clusterparts.FieldError) {
 	}
 }
 
-// findProblems also names the objects that a controller in a cluster would silently leave to another: here there is no other.
+// findProblems also names the objects that a controller in a cluster would silently leave to another: here there is no
+// other.
 func findProblems(o kube.Object, s kube.Status, hasStatus bool, opt kube.Options) (problems []string) {
 	switch kind := o.Kind(); {
 	case !hasStatus && (kind == "Gateway" || kind == "Ingress"):
-		return []string{fmt.Sprintf("is not served: its class is neither %q nor one of the controller %s; see -class", opt.ClassName, opt.ControllerName)}
+		return []string{
+			fmt.Sprintf("is not served: its class is neither %q nor one of the controller %s; see -class",
+				opt.ClassName, opt.ControllerName),
+		}
 	case kind == "Ingress" && len(opt.IngressListeners) == 0:
 		return []string{"needs the flag -ingress"}
 	case kind == "ListenerSet" && !hasStatus, strings.HasSuffix(kind, "Route") && len(s.Parents) == 0:
 		return []string{"is not served: no parent of it is a Gateway or ListenerSet that is served"}
-	case kind == "BackendTLSPolicy" && len(s.Ancestors) == 0 && len(opt.IngressListeners) == 0: // an Ingress is no ancestor
+	case kind == "BackendTLSPolicy" && len(s.Ancestors) == 0 && len(opt.IngressListeners) == 0:
+		// An Ingress is no ancestor.
 		return []string{"has no effect: no route leads to its target"}
 	}
 	for _, group := range groupConditions(s) {
 		for _, c := range group.conditions {
 			if isProblem(c) {
-				problems = append(problems, strings.TrimPrefix(fmt.Sprintf("%s: %s=%s (%s): %s", group.scope, c.Type, c.Status, c.Reason, c.Message), ": "))
+				problems = append(problems, strings.TrimPrefix(fmt.Sprintf("%s: %s=%s (%s): %s",
+					group.scope, c.Type, c.Status, c.Reason, c.Message), ": "))
 			}
 		}
 	}
@@ -115,7 +127,9 @@ func groupConditions(s kube.Status) (groups []conditionGroup) {
 	for _, l := range s.Listeners {
 		groups = append(groups, conditionGroup{"listener " + l.Name, l.Conditions})
 	}
-	describeParent := func(p kube.ParentRef) string { return p.Kind + " " + path.Join(p.Namespace, p.Name, p.SectionName) }
+	describeParent := func(p kube.ParentRef) string {
+		return p.Kind + " " + path.Join(p.Namespace, p.Name, p.SectionName)
+	}
 	for _, p := range s.Parents {
 		groups = append(groups, conditionGroup{describeParent(p.ParentRef), p.Conditions})
 	}
@@ -125,7 +139,8 @@ func groupConditions(s kube.Status) (groups []conditionGroup) {
 	return groups
 }
 
-// listProblems returns a line for each problem. Faults are not among them: they are printed when they are read, with their place.
+// listProblems returns a line for each problem. Faults are not among them: they are printed when they are read, with
+// their place.
 func (r report) listProblems() (lines []string) {
 	for _, o := range r.Objects {
 		for _, p := range o.Problems {

@@ -115,7 +115,8 @@ func (s *server) warnOfSessions(o kube.Object) {
 
 func (s *server) asksForSessions(o kube.Object) bool {
 	if o.Kind() == "Ingress" {
-		return cmp.Or(o.Annotation("nginx.ingress.kubernetes.io/affinity"), s.opt.kube.DefaultAnnotations["affinity"]) == "cookie"
+		return cmp.Or(o.Annotation("nginx.ingress.kubernetes.io/affinity"),
+			s.opt.kube.DefaultAnnotations["affinity"]) == "cookie"
 	}
 	manifest, _ := o.MarshalJSON() // an invalid one is not served
 	return bytes.Contains(manifest, []byte(`"sessionPersistence":{`))
@@ -155,7 +156,8 @@ func (s *server) followFiles(ctx context.Context) error {
 	}
 }
 
-// loadManifests adds services before the routes that lead to them, and removes them after, so that no request falls between.
+// loadManifests adds services before the routes that lead to them, and removes them after, so that no request falls
+// between.
 func (s *server) loadManifests(ctx context.Context) error {
 	next, err := s.in.readContents(ctx)
 	if err != nil {
@@ -225,13 +227,16 @@ func (s *server) newLiveReport() *liveReport {
 	objects, warnings := s.served.objects, s.controller.Warnings()
 	var troubled []kube.Object
 	for _, o := range objects {
-		if status, hasStatus := s.controller.Status(o.Key()); o.Err() != nil || len(findProblems(o, status, hasStatus, s.opt.kube)) > 0 {
+		status, hasStatus := s.controller.Status(o.Key())
+		if o.Err() != nil || len(findProblems(o, status, hasStatus, s.opt.kube)) > 0 {
 			troubled = append(troubled, o)
 		}
 	}
 	return &liveReport{
 		problems: newReport(troubled, s.controller.Status, warnings, s.opt.kube).listProblems(),
-		whole:    sync.OnceValue(func() report { return newReport(objects, s.controller.Status, warnings, s.opt.kube) }),
+		whole: sync.OnceValue(func() report {
+			return newReport(objects, s.controller.Status, warnings, s.opt.kube)
+		}),
 	}
 }
 

@@ -79,7 +79,8 @@ func startGateway(t *testing.T, files map[string]string, flags ...string) *runni
 	for name, text := range files {
 		g.writeFile(t, name, text)
 	}
-	args := append([]string{g.dir, "-port", "8080=0", "-port", "80=0", "-port", "443=0", "-metrics", "127.0.0.1:0"}, flags...)
+	args := append([]string{g.dir, "-port", "8080=0", "-port", "80=0", "-port", "443=0", "-metrics", "127.0.0.1:0"},
+		flags...)
 	code := make(chan int, 1)
 	go func() { code <- run(ctx, args, nil, &g.stdout, &g.stderr) }()
 	g.wait = sync.OnceValue(func() int { return <-code })
@@ -152,8 +153,12 @@ func TestServeFollowsEdits(t *testing.T) {
 	for i, step := range []struct{ name, file, text, says, response, metric string }{
 		{"a good edit", "gateway.yaml", toNext, "", "200 next", "faults 0"},
 		{
-			"an invalid field", "gateway.yaml", strings.Replace(files["gateway.yaml"], "statusCode: 301", "statusCode: 200", 1),
-			"gateway.yaml:9: HTTPRoute shop/web keeps its last valid version", "200 next", "invalid 1",
+			"an invalid field",
+			"gateway.yaml",
+			strings.Replace(files["gateway.yaml"], "statusCode: 301", "statusCode: 200", 1),
+			"gateway.yaml:9: HTTPRoute shop/web keeps its last valid version",
+			"200 next",
+			"invalid 1",
 		},
 		{"broken YAML", "gateway.yaml", "kind: [", "missing objects are kept", "200 next", "faults 2"},
 		{"the repair", "gateway.yaml", files["gateway.yaml"], "", "200 web", "faults 0"},
@@ -162,9 +167,12 @@ func TestServeFollowsEdits(t *testing.T) {
 	} {
 		before := len(g.stderr.String())
 		g.writeFile(t, step.file, step.text)
-		said := waitForMatch(t, func() string { return g.stderr.String()[before:] }, `(?s).*(?:reloaded;|keeping the previous).*\n`)
+		said := waitForMatch(t, func() string {
+			return g.stderr.String()[before:]
+		}, `(?s).*(?:reloaded;|keeping the previous).*\n`)
 		if got := fetch(front); !strings.HasPrefix(got, step.response) || !strings.Contains(said, step.says) {
-			t.Fatalf("step %d, %s: got %q, want %q; it said, where %q is wanted:\n%s", i, step.name, got, step.response, step.says, said)
+			t.Fatalf("step %d, %s: got %q, want %q; it said, where %q is wanted:\n%s",
+				i, step.name, got, step.response, step.says, said)
 		}
 		expectResponse(t, page+"/metrics", "\ngateway_manifests_"+step.metric+"\n")
 	}
@@ -175,7 +183,10 @@ func TestEditsOfAnIngressAndItsEndpoints(t *testing.T) {
 	annotated := func(annotations string) string {
 		return readSample(t, "ingress.yaml", "metadata: {", "metadata: {annotations: {"+annotations+"}, ")
 	}
-	g := startGateway(t, map[string]string{"services.yaml": readShop(t)["services.yaml"], "ingress.yaml": annotated("")}, "-ingress")
+	g := startGateway(t, map[string]string{
+		"services.yaml": readShop(t)["services.yaml"],
+		"ingress.yaml":  annotated(""),
+	}, "-ingress")
 	front, page := g.waitForURLs(t)
 	edit := func(name, text, response string, metrics ...string) {
 		t.Helper()
@@ -186,8 +197,10 @@ func TestEditsOfAnIngressAndItsEndpoints(t *testing.T) {
 		expectResponse(t, page+"/metrics", metrics...)
 	}
 	const prefix, reloads = "nginx.ingress.kubernetes.io/", "\ngateway_manifests_reloads_total 2\n"
-	edit("ingress.yaml", annotated(prefix+"auth-type: basic, "+prefix+"auth-secret: users, "+prefix+"ssl-redirect: false"), "500 ", reloads)
-	edit("services.yaml", readShop(t)["services.yaml"], "500 ", reloads) // other endpoints compile no routes, even beside an invalid object
+	edit("ingress.yaml", annotated(prefix+"auth-type: basic, "+prefix+"auth-secret: users, "+prefix+
+		"ssl-redirect: false"), "500 ", reloads)
+	// other endpoints compile no routes, even beside an invalid object.
+	edit("services.yaml", readShop(t)["services.yaml"], "500 ", reloads)
 	edit("ingress.yaml", annotated("nginx.ingres.kubernetes.io/auth-type: basic"), "500 ",
 		"\ngateway_manifests_faults 0\n", "\ngateway_manifests_problems 1\n")
 	edit("ingress.yaml", annotated(""), "200 web", "\ngateway_manifests_problems 0\n")
@@ -232,7 +245,8 @@ func TestInterruptLetsRequestsFinish(t *testing.T) {
 		}
 	})
 	g := startGateway(t, map[string]string{
-		"gateway.yaml": readSample(t, "shop/gateway.yaml"), "services.yaml": readSample(t, "shop/services.yaml", "9001", port, "9002", port),
+		"gateway.yaml":  readSample(t, "shop/gateway.yaml"),
+		"services.yaml": readSample(t, "shop/services.yaml", "9001", port, "9002", port),
 	}, "-grace", "2m")
 	front, page := g.waitForURLs(t)
 	response := make(chan string, 1)
@@ -283,7 +297,8 @@ func TestInvalidPolicyFailsClosed(t *testing.T) {
   spec: {targetRefs: [{group: "", kind: Service, name: web}], validation: {wellKnownCACertificates: System}}}`
 	g := startGateway(t, files)
 	front, _ := g.waitForURLs(t)
-	if got := fetch(front); !strings.HasPrefix(got, "50") || !strings.Contains(g.stderr.String(), "spec.validation.hostname") {
+	got := fetch(front)
+	if !strings.HasPrefix(got, "50") || !strings.Contains(g.stderr.String(), "spec.validation.hostname") {
 		t.Errorf("got %q; it said %s", got, &g.stderr)
 	}
 }
@@ -291,14 +306,16 @@ func TestInvalidPolicyFailsClosed(t *testing.T) {
 func TestTakenPortIsNamed(t *testing.T) {
 	port := startBackend(t, http.NotFound)
 	code, _, stderr := runCommand(t, "", "testdata/shop", "-port", "8080="+port)
-	if code != 1 || !strings.Contains(stderr, "listener http: Accepted=False (PortUnavailable)") || !strings.Contains(stderr, "-port") {
+	if code != 1 || !strings.Contains(stderr, "listener http: Accepted=False (PortUnavailable)") ||
+		!strings.Contains(stderr, "-port") {
 		t.Errorf("status %d: %s", code, stderr)
 	}
 }
 
 func TestInstancesWithOneKeyShareSessions(t *testing.T) {
 	files, key := readShop(t), filepath.Join(t.TempDir(), "key")
-	files["gateway.yaml"] = strings.Replace(files["gateway.yaml"], "- name: pages", "- name: pages\n    sessionPersistence: {}", 1)
+	files["gateway.yaml"] = strings.Replace(files["gateway.yaml"], "- name: pages",
+		"- name: pages\n    sessionPersistence: {}", 1)
 	if err := os.WriteFile(key, []byte("sixteen bytes or more\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -314,7 +331,8 @@ func TestInstancesWithOneKeyShareSessions(t *testing.T) {
 		return response.Header.Get("Set-Cookie"), strings.Contains(g.stderr.String(), "-cookie-key-file")
 	}
 	first, hasWarned := cookieOf("-cookie-key-file", key)
-	if second, _ := cookieOf("-cookie-key-file", key, "-idle-timeout", "0"); first == "" || first != second || hasWarned {
+	second, _ := cookieOf("-cookie-key-file", key, "-idle-timeout", "0")
+	if first == "" || first != second || hasWarned {
 		t.Errorf("with one key: %q and %q; a warning: %t", first, second, hasWarned)
 	}
 	if other, hasWarned := cookieOf(); other == first || !hasWarned {
@@ -347,7 +365,8 @@ func TestServeDoesNotStartWithAFileThatCannotBeParsed(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	code := run(ctx, []string{g.dir, "-port", "8080=0"}, nil, &g.stdout, &g.stderr)
-	if said := g.stderr.String(); code != 1 || !strings.Contains(said, "policy.yaml") || strings.Contains(said, "listens on") {
+	said := g.stderr.String()
+	if code != 1 || !strings.Contains(said, "policy.yaml") || strings.Contains(said, "listens on") {
 		t.Errorf("status %d: %s", code, said)
 	}
 }
@@ -355,10 +374,13 @@ func TestServeDoesNotStartWithAFileThatCannotBeParsed(t *testing.T) {
 func TestNothingOpensWhileAFileCannotBeParsed(t *testing.T) {
 	t.Parallel()
 	route := func(name, rest string) string {
-		return "\n---\n{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: " + name + ", namespace: shop}, " +
-			"spec: {parentRefs: [{name: public}], hostnames: [localhost], rules: [{matches: [{path: {value: /" + name + "}}], " + rest + "}]}}"
+		return "\n---\n{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: " + name +
+			", namespace: shop}, " +
+			"spec: {parentRefs: [{name: public}], hostnames: [localhost], rules: [{matches: [{path: {value: /" + name +
+			"}}], " + rest + "}]}}"
 	}
-	const toNext, login = "backendRefs: [{name: web-next, port: 80}]", "filters: [{type: ExtensionRef, extensionRef: {group: a.b, kind: Login, name: c}}]"
+	const toNext, login = "backendRefs: [{name: web-next, port: 80}]",
+		"filters: [{type: ExtensionRef, extensionRef: {group: a.b, kind: Login, name: c}}]"
 	files := readShop(t)
 	files["more.yaml"] = strings.Replace(route("moved", login), "name: moved", "name: more", 1)
 	g := startGateway(t, files)
@@ -374,6 +396,7 @@ func TestNothingOpensWhileAFileCannotBeParsed(t *testing.T) {
 	}
 	// The guard of /moved goes into the broken file, which also has that of /new.
 	edit("added.yaml", "kind: [SecurityPolicy", "keeping the previous", "200 web", "500 ", "200 web", "200 web")
-	edit("more.yaml", route("new", toNext)+route("admin", login), "keeping the previous", "200 web", "500 ", "200 web", "500 ")
+	edit("more.yaml", route("new", toNext)+route("admin", login), "keeping the previous", "200 web", "500 ", "200 web",
+		"500 ")
 	edit("added.yaml", route("moved", login), "reloaded", "200 web", "500 ", "200 next", "500 ")
 }

@@ -25,7 +25,8 @@ func asSource[T clusterparts.Keyed](namespaceOf func(T) string) func(manifests.O
 	}
 }
 
-// serviceGroup is the services of one namespace, which depend on nothing outside it. A reload keeps the groups that have not changed.
+// serviceGroup is the services of one namespace, which depend on nothing outside it. A reload keeps the groups that
+// have not changed.
 type serviceGroup struct {
 	sources  map[string]*serviceSource // by kind and key
 	services map[string]clusterparts.Service
@@ -33,7 +34,9 @@ type serviceGroup struct {
 }
 
 // groupServices returns the groups by namespace, with those of previous that still hold.
-func groupServices(ctx context.Context, all map[string]clusterparts.Keyed, previous map[string]*serviceGroup) (map[string]*serviceGroup, error) {
+func groupServices(
+	ctx context.Context, all map[string]clusterparts.Keyed, previous map[string]*serviceGroup,
+) (map[string]*serviceGroup, error) {
 	keys := make(map[string][]string, len(previous))
 	for key, v := range all {
 		if source, is := v.(*serviceSource); is {
@@ -43,7 +46,9 @@ func groupServices(ctx context.Context, all map[string]clusterparts.Keyed, previ
 	groups := make(map[string]*serviceGroup, len(keys))
 	for namespace, keys := range keys {
 		g := previous[namespace]
-		if g == nil || len(g.sources) != len(keys) || slices.ContainsFunc(keys, func(key string) bool { return all[key] != g.sources[key] }) {
+		if g == nil || len(g.sources) != len(keys) || slices.ContainsFunc(keys, func(key string) bool {
+			return all[key] != g.sources[key]
+		}) {
 			g = &serviceGroup{sources: make(map[string]*serviceSource, len(keys))}
 			for _, key := range keys {
 				g.sources[key] = all[key].(*serviceSource)
@@ -79,7 +84,8 @@ func (g *serviceGroup) findEndpoints(ctx context.Context) error {
 	return err
 }
 
-// visitChanged visits the services of the groups that other does not have, and tells whether it has one with the same key.
+// visitChanged visits the services of the groups that other does not have, and tells whether it has one with the same
+// key.
 func visitChanged(groups, other map[string]*serviceGroup, visit func(s clusterparts.Service, isInOther bool)) {
 	for namespace, g := range groups {
 		if twin := other[namespace]; twin != g {

@@ -33,7 +33,8 @@ func TestOutputIsThatOfTheReadme(t *testing.T) {
 	dir, cmd := t.TempDir(), exec.CommandContext(t.Context(), program)
 	cmd.Env = append(os.Environ(), "AS_JOBS=1", "TMPDIR="+dir)
 	out, err := cmd.CombinedOutput()
-	if left, _ := os.ReadDir(dir); err != nil || len(left) > 0 || !slices.Equal(comparableLines(string(out)), comparableLines(want)) {
+	left, _ := os.ReadDir(dir)
+	if err != nil || len(left) > 0 || !slices.Equal(comparableLines(string(out)), comparableLines(want)) {
 		t.Errorf("%v; it has left %v, and printed\n%s", err, left, out)
 	}
 }

@@ -13,7 +13,8 @@ import (
 )
 
 func backupCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
-	f := newCommandFlags("backup", " FILE", "Backs up the running store. FILE appears only after the backup has been verified.", stderr)
+	f := newCommandFlags("backup", " FILE",
+		"Backs up the running store. FILE appears only after the backup has been verified.", stderr)
 	var c clientFlags
 	c.register(f, false)
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {

@@ -19,12 +19,14 @@ const maxDays = 10000
 
 // certsCommand issues certificates, and first creates a CA if there is none.
 func certsCommand(_ context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
-	f := newCommandFlags("certs", " FOLDER NAME...", "Issues FOLDER/NAME.crt and NAME.key for each node or user NAME, signed by FOLDER/ca.crt.\n"+
-		"Creates the CA if there is none; keep its key, ca.key, away from the nodes. Existing certificates are replaced:\na running node reloads them for new connections within a second.", stderr)
+	f := newCommandFlags("certs", " FOLDER NAME...",
+		"Issues FOLDER/NAME.crt and NAME.key for each node or user NAME, signed by FOLDER/ca.crt.\n"+
+			"Creates the CA if there is none; keep its key, ca.key, away from the nodes. Existing certificates are replaced:\na running node reloads them for new connections within a second.", stderr)
 	var out output
 	out.addOutputFlag(f)
 	days := f.Int("days", 365, "validity in `days`; the CA is valid ten times as long")
-	hosts := f.String("hosts", "127.0.0.1,::1", "`addresses` and names at which users reach the nodes' -http, comma-separated; a certificate gets the permissions of all its names")
+	hosts := f.String("hosts", "127.0.0.1,::1",
+		"`addresses` and names at which users reach the nodes' -http, comma-separated; a certificate gets the permissions of all its names")
 	if err := parseCommandArgs(f, args, 2, anyNumber); err != nil {
 		return err
 	}
@@ -51,7 +53,9 @@ func certsCommand(_ context.Context, args []string, _ io.Reader, stdout, stderr 
 			return err
 		}
 		path := filepath.Join(dir, name)
-		if err := out.printResult(stdout, fields{"name": name, "certificate": path + ".crt", "key": path + ".key"}, "%s.crt\n", path); err != nil {
+		err = out.printResult(stdout, fields{"name": name, "certificate": path + ".crt", "key": path + ".key"},
+			"%s.crt\n", path)
+		if err != nil {
 			return err
 		}
 	}

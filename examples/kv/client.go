@@ -29,12 +29,14 @@ type clientFlags struct {
 func (c *clientFlags) register(f *flag.FlagSet, reads bool) {
 	f.StringVar(&c.servers, "server", "127.0.0.1:8001", "`addresses` (-listen or -http) of any nodes, comma-separated")
 	f.StringVar(&c.cluster, "cluster", "", "`name` of the cluster, if it has one")
-	f.StringVar(&c.certs, "certs", "", "`folder` with ca.crt and this user's certificate, for nodes that have -certs too")
+	f.StringVar(&c.certs, "certs", "",
+		"`folder` with ca.crt and this user's certificate, for nodes that have -certs too")
 	f.StringVar(&c.as, "as", "admin", "this user's `name`: -certs has NAME.crt and NAME.key")
 	f.DurationVar(&c.timeout, "timeout", requestTimeout, "how long to wait for an answer")
 	c.addOutputFlag(f)
 	if reads {
-		f.BoolVar(&c.local, "local", false, "read the local copy of a node in -server, which may be stale; works without a leader")
+		f.BoolVar(&c.local, "local", false,
+			"read the local copy of a node in -server, which may be stale; works without a leader")
 	}
 }
 
@@ -70,7 +72,9 @@ func (c *clientFlags) runStream(ctx context.Context, run func(*client.Client) er
 }
 
 // runWhileProgressing runs a command that may take any time, as long as it writes something within each timeout.
-func (c *clientFlags) runWhileProgressing(ctx context.Context, run func(context.Context, *client.Client, progressTimer) error) error {
+func (c *clientFlags) runWhileProgressing(
+	ctx context.Context, run func(context.Context, *client.Client, progressTimer) error,
+) error {
 	return c.withClient(func(store *client.Client) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
@@ -102,12 +106,19 @@ func (c *clientFlags) withClient(run func(*client.Client) error) (err error) {
 	if c.timeout <= 0 {
 		return &exitError{exitUsage, fmt.Sprintf("-timeout is %v; must be positive", c.timeout)}
 	}
-	cfg := client.Config{Cluster: c.cluster, OnlyServers: c.local || c.onlyGiven, Timeout: min(max(c.timeout/2, 50*time.Millisecond), 2*time.Second)}
+	cfg := client.Config{
+		Cluster:     c.cluster,
+		OnlyServers: c.local || c.onlyGiven,
+		Timeout:     min(max(c.timeout/2, 50*time.Millisecond), 2*time.Second),
+	}
 	for server := range strings.SplitSeq(c.servers, ",") {
-		cfg.Servers = append(cfg.Servers, strings.TrimSuffix(strings.TrimPrefix(strings.TrimPrefix(server, "http://"), "https://"), "/"))
+		cfg.Servers = append(cfg.Servers,
+			strings.TrimSuffix(strings.TrimPrefix(strings.TrimPrefix(server, "http://"), "https://"), "/"))
 	}
 	if c.certs != "" {
-		cfg.TLS, err = loadCerts(c.certs, c.as, func(cert, key, ca string) (*tls.Config, error) { return raftstore.LoadTLS(cert, key, ca, nil) })
+		cfg.TLS, err = loadCerts(c.certs, c.as, func(cert, key, ca string) (*tls.Config, error) {
+			return raftstore.LoadTLS(cert, key, ca, nil)
+		})
 		if err != nil {
 			return err
 		}
@@ -150,7 +161,8 @@ func (l httpLocator) locateStore(ctx context.Context, addr string) string {
 		return addr
 	}
 	defer response.Body.Close()
-	if located, err := io.ReadAll(io.LimitReader(response.Body, 300)); err == nil && response.StatusCode == http.StatusOK {
+	if located, err := io.ReadAll(io.LimitReader(response.Body, 300)); err == nil &&
+		response.StatusCode == http.StatusOK {
 		return strings.TrimSpace(string(located))
 	}
 	return addr

@@ -41,7 +41,15 @@ func expectKV(t *testing.T, code int, says, command string, more ...string) stri
 
 func TestSilentServersTimeOut(t *testing.T) {
 	silent := serveHTTP(t, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
-	for _, command := range []string{"get k", "put k v", "list", "watch", "lock l", "lease keep 1", "backup " + filepath.Join(t.TempDir(), "b")} {
+	for _, command := range []string{
+		"get k",
+		"put k v",
+		"list",
+		"watch",
+		"lock l",
+		"lease keep 1",
+		"backup " + filepath.Join(t.TempDir(), "b"),
+	} {
 		expectKV(t, exitFailure, "no leader", command+" -timeout 20ms -server "+silent)
 	}
 }

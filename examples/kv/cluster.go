@@ -21,8 +21,9 @@ type member struct {
 }
 
 func membersCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
-	f := newCommandFlags("members", " [lead NAME | forget NAME]", "Lists the cluster's nodes. lead transfers leadership to a voter. forget removes a lost\n"+
-		"node permanently; it can rejoin only with an empty folder.", stderr)
+	f := newCommandFlags("members", " [lead NAME | forget NAME]",
+		"Lists the cluster's nodes. lead transfers leadership to a voter. forget removes a lost\n"+
+			"node permanently; it can rejoin only with an empty folder.", stderr)
 	var c clientFlags
 	c.register(f, false)
 	if err := parseCommandArgs(f, args, 0, 2); err != nil {
@@ -64,7 +65,8 @@ func (o output) printMembers(stdout io.Writer, all []member) error {
 }
 
 func compactCommand(ctx context.Context, args []string, _ io.Reader, _, stderr io.Writer) error {
-	f := newCommandFlags("compact", " REVISION", "Discards the history before a revision. Nodes also compact automatically when the history is large.", stderr)
+	f := newCommandFlags("compact", " REVISION",
+		"Discards the history before a revision. Nodes also compact automatically when the history is large.", stderr)
 	var c clientFlags
 	c.register(f, false)
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
@@ -74,11 +76,14 @@ func compactCommand(ctx context.Context, args []string, _ io.Reader, _, stderr i
 	if err != nil {
 		return &exitError{exitUsage, "compact: " + err.Error()}
 	}
-	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error { return store.Compact(ctx, revision) })
+	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
+		return store.Compact(ctx, revision)
+	})
 }
 
 func hashCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
-	f := newCommandFlags("hash", "", "Prints a hash of all keys, and its revision. It is equal on all nodes, which also compare hashes automatically.", stderr)
+	f := newCommandFlags("hash", "",
+		"Prints a hash of all keys, and its revision. It is equal on all nodes, which also compare hashes automatically.", stderr)
 	var c clientFlags
 	c.register(f, false)
 	revision := f.Uint64("revision", 0, "hash the keys at this `revision`; 0: now")
@@ -91,7 +96,8 @@ func hashCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr
 		if err != nil {
 			return err
 		}
-		return c.printResult(stdout, fields{"hash": fmt.Sprintf("%016x", hash), "revision": at}, "%016x\t%d\n", hash, at)
+		return c.printResult(stdout, fields{"hash": fmt.Sprintf("%016x", hash), "revision": at},
+			"%016x\t%d\n", hash, at)
 	})
 }
 

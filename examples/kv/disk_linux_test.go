@@ -20,7 +20,8 @@ func TestHealedDisk(t *testing.T) {
 		if err := unix.Prlimit(p.Process.Pid, unix.RLIMIT_FSIZE, nil, &was); err != nil {
 			t.Fatal(err)
 		}
-		if err := unix.Prlimit(p.Process.Pid, unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: bytes, Max: was.Max}, nil); err != nil {
+		err := unix.Prlimit(p.Process.Pid, unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: bytes, Max: was.Max}, nil)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

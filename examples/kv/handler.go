@@ -34,10 +34,22 @@ func newHTTPHandler(s *raftstore.Store, p raftstore.Permissions) http.Handler {
 	v := &server{s, p}
 	mux := http.NewServeMux()
 	for pattern, f := range map[string]handlerFunc{
-		"GET /kv": v.handleGet, "PUT /kv": v.handlePut, "DELETE /kv": v.handleDelete, "GET /list": v.handleList, "POST /txn": v.handleTxn,
-		"POST /lease": v.handleGrant, "GET /lease": v.handleListLeases, "PUT /lease": v.handleKeepAlive, "DELETE /lease": v.handleRevoke,
-		"GET /members": v.handleMembers, "POST /lead": v.handleTransferLeadership, "POST /forget": v.handleForget, "GET /hash": v.handleHash,
-		"GET /address": v.handleAddress, "GET /status": v.handleStatus, "POST /compact": v.handleCompact,
+		"GET /kv":       v.handleGet,
+		"PUT /kv":       v.handlePut,
+		"DELETE /kv":    v.handleDelete,
+		"GET /list":     v.handleList,
+		"POST /txn":     v.handleTxn,
+		"POST /lease":   v.handleGrant,
+		"GET /lease":    v.handleListLeases,
+		"PUT /lease":    v.handleKeepAlive,
+		"DELETE /lease": v.handleRevoke,
+		"GET /members":  v.handleMembers,
+		"POST /lead":    v.handleTransferLeadership,
+		"POST /forget":  v.handleForget,
+		"GET /hash":     v.handleHash,
+		"GET /address":  v.handleAddress,
+		"GET /status":   v.handleStatus,
+		"POST /compact": v.handleCompact,
 	} {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			timeout, err := time.ParseDuration(cmp.Or(r.URL.Query().Get("timeout"), requestTimeout.String()))
@@ -52,7 +64,12 @@ func newHTTPHandler(s *raftstore.Store, p raftstore.Permissions) http.Handler {
 			}
 		})
 	}
-	for pattern, f := range map[string]handlerFunc{"GET /watch": v.handleWatch, "POST /lock": v.handleLock, "GET /backup": v.handleBackup} { // streams have no timeout
+	for pattern, f := range map[string]handlerFunc{
+		"GET /watch":  v.handleWatch,
+		"POST /lock":  v.handleLock,
+		"GET /backup": v.handleBackup,
+	} {
+		// Streams have no timeout.
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			if err := f(r.Context(), w, r); err != nil {
 				http.Error(w, err.Error(), httpStatusFor(err))

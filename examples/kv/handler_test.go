@@ -65,7 +65,10 @@ func TestHTTPProtocol(t *testing.T) {
 			lease = match[1]
 		}
 	}
-	for request, want := range map[string]string{"GET /watch?prefix=a": `{"op":"put","key":"a"`, "POST /lock?name=l": `{"token":`} {
+	for request, want := range map[string]string{
+		"GET /watch?prefix=a": `{"op":"put","key":"a"`,
+		"POST /lock?name=l":   `{"token":`,
+	} {
 		response := sendHTTP(t, nil, url, request, "")
 		if line, err := bufio.NewReader(response.Body).ReadString('\n'); !strings.HasPrefix(line, want) {
 			t.Errorf("%s: %q, %v", request, line, err)
@@ -79,17 +82,22 @@ func TestHTTPProtocol(t *testing.T) {
 	}
 }
 
-// checkPermissionsOverHTTP takes the cluster of TestCertificatesAndPermissions, and a lease with a key that app may not write.
+// checkPermissionsOverHTTP takes the cluster of TestCertificatesAndPermissions, and a lease with a key that app may not
+// write.
 func checkPermissionsOverHTTP(t *testing.T, certs, url, lease string) {
-	cfg, err := loadCerts(certs, "app", func(cert, key, ca string) (*tls.Config, error) { return raftstore.LoadTLS(cert, key, ca, nil) })
+	cfg, err := loadCerts(certs, "app", func(cert, key, ca string) (*tls.Config, error) {
+		return raftstore.LoadTLS(cert, key, ca, nil)
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for status, requests := range map[int][]string{
 		http.StatusOK: {"PUT /kv?key=app/a", "GET /kv?key=config/a", "GET /list?prefix=app/", "GET /members"},
 		http.StatusForbidden: {
-			"PUT /kv?key=config/a", "DELETE /kv?key=config/a", "GET /kv?key=other", "GET /list", "GET /watch?prefix=config", "POST /lock?name=l",
-			"GET /lease", "PUT /lease?id=" + lease, "DELETE /lease?id=" + lease, "POST /compact?revision=2", "GET /hash?revision=0", "GET /backup",
+			"PUT /kv?key=config/a", "DELETE /kv?key=config/a", "GET /kv?key=other", "GET /list",
+			"GET /watch?prefix=config", "POST /lock?name=l",
+			"GET /lease", "PUT /lease?id=" + lease, "DELETE /lease?id=" + lease, "POST /compact?revision=2",
+			"GET /hash?revision=0", "GET /backup",
 			"POST /forget?name=n1", "POST /lead?name=n1",
 		},
 	} {

@@ -29,7 +29,8 @@ func addConditionFlags(f *flag.FlagSet) func() ([]raftstore.WriteOption, error) 
 }
 
 func putCommand(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) error {
-	f := newCommandFlags("put", " KEY VALUE", "Sets a key, and prints the new revision. VALUE \"-\" is standard input.", stderr)
+	f := newCommandFlags("put", " KEY VALUE", "Sets a key, and prints the new revision. VALUE \"-\" is standard input.",
+		stderr)
 	var c clientFlags
 	c.register(f, false)
 	only := addConditionFlags(f)
@@ -71,7 +72,8 @@ func getCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr 
 }
 
 func deleteCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
-	f := newCommandFlags("del", " KEY", "Deletes a key, and prints the store's revision. A missing key is not an error.", stderr)
+	f := newCommandFlags("del", " KEY",
+		"Deletes a key, and prints the store's revision. A missing key is not an error.", stderr)
 	var c clientFlags
 	c.register(f, false)
 	only := addConditionFlags(f)
@@ -89,7 +91,8 @@ func deleteCommand(ctx context.Context, args []string, _ io.Reader, stdout, stde
 }
 
 func listCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
-	f := newCommandFlags("list", " [PREFIX]", "Prints all keys that begin with PREFIX, with revision and value.", stderr)
+	f := newCommandFlags("list", " [PREFIX]", "Prints all keys that begin with PREFIX, with revision and value.",
+		stderr)
 	var c clientFlags
 	var keys raftstore.Range
 	c.register(f, true)
@@ -116,7 +119,8 @@ func listCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr
 }
 
 func watchCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
-	f := newCommandFlags("watch", " [PREFIX]", "Prints all keys that begin with PREFIX, and then every change until it is interrupted.", stderr)
+	f := newCommandFlags("watch", " [PREFIX]",
+		"Prints all keys that begin with PREFIX, and then every change until it is interrupted.", stderr)
 	var c clientFlags
 	c.register(f, true)
 	if err := parseCommandArgs(f, args, 0, 1); err != nil {
@@ -141,7 +145,12 @@ func asWatchOptions(read []raftstore.ReadOption) (opts []raftstore.WatchOption) 
 
 // forEachChange leaves out Progress, and what a later version may send.
 func forEachChange(events iter.Seq2[clusterparts.Event[raftstore.KV], error], use func(change) error) error {
-	names := map[clusterparts.Op]string{clusterparts.Put: "put", clusterparts.Delete: "delete", clusterparts.Synced: "synced", clusterparts.Reset: "reset"}
+	names := map[clusterparts.Op]string{
+		clusterparts.Put:    "put",
+		clusterparts.Delete: "delete",
+		clusterparts.Synced: "synced",
+		clusterparts.Reset:  "reset",
+	}
 	for event, err := range events {
 		if name, isKnown := names[event.Op]; err == nil && isKnown {
 			err = use(changeOf(name, event.Key, event.Value.Value, event.Revision))

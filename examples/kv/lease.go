@@ -34,7 +34,9 @@ func leaseCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 	}
 	what, arg := f.Arg(0), f.Arg(1)
 	if what == "list" && arg == "" {
-		return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error { return c.printLeases(ctx, stdout, store) })
+		return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
+			return c.printLeases(ctx, stdout, store)
+		})
 	}
 	if what == "grant" && arg != "" {
 		ttl, err := time.ParseDuration(arg)
@@ -98,7 +100,8 @@ func listLeases(ctx context.Context, store leaseReader) ([]leaseInfo, error) {
 func (o output) printLeases(ctx context.Context, stdout io.Writer, store leaseReader) error {
 	all, err := listLeases(ctx, store)
 	for _, l := range all {
-		if err := o.printResult(stdout, l, "%d\t%s of %s\t%s\n", l.ID, l.Left, l.TTL, strings.Join(l.Keys, " ")); err != nil {
+		err := o.printResult(stdout, l, "%d\t%s of %s\t%s\n", l.ID, l.Left, l.TTL, strings.Join(l.Keys, " "))
+		if err != nil {
 			return err
 		}
 	}
@@ -106,7 +109,9 @@ func (o output) printLeases(ctx context.Context, stdout io.Writer, store leaseRe
 }
 
 // keepLeaseAlive renews a lease three times per TTL. A renewal waits for as long as there is no leader.
-func (o output) keepLeaseAlive(ctx context.Context, stdout io.Writer, store *client.Client, id raftstore.LeaseID) error {
+func (o output) keepLeaseAlive(
+	ctx context.Context, stdout io.Writer, store *client.Client, id raftstore.LeaseID,
+) error {
 	l, err := store.KeepAlive(ctx, id)
 	if err == nil {
 		err = o.printResult(stdout, newLeaseInfo(l), "keeping %d alive, %s at a time\n", l.ID, l.TTL)

@@ -22,10 +22,11 @@ type lockStatus struct {
 }
 
 func lockCommand(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) error {
-	f := newCommandFlags("lock", " NAME [COMMAND...]", "Waits for a lock and holds it while COMMAND runs, or until it is interrupted. Prints the fencing token, which grows with\n"+
-		"each holder. COMMAND gets the signals INT and TERM, and the lock is released when it exits; it is killed if the\n"+
-		"lock is lost. kv exits with COMMAND's status, with 127 if COMMAND is not found (checked before locking),\n"+
-		"or with 128 plus the number of the signal that ended it.", stderr)
+	f := newCommandFlags("lock", " NAME [COMMAND...]",
+		"Waits for a lock and holds it while COMMAND runs, or until it is interrupted. Prints the fencing token, which grows with\n"+
+			"each holder. COMMAND gets the signals INT and TERM, and the lock is released when it exits; it is killed if the\n"+
+			"lock is lost. kv exits with COMMAND's status, with 127 if COMMAND is not found (checked before locking),\n"+
+			"or with 128 plus the number of the signal that ended it.", stderr)
 	var c clientFlags
 	c.register(f, false)
 	if err := checkParsedArgs(f, cli.ParseBeforeCommand(f, args, 1), 1, anyNumber); err != nil {
@@ -57,7 +58,8 @@ func lockCommand(ctx context.Context, args []string, stdin io.Reader, stdout, st
 			return err
 		}
 		if cmd != nil {
-			return runLocked(cmd, signals, held.Done()) // an interrupt goes to the command, and does not release the lock
+			// An interrupt goes to the command, and does not release the lock.
+			return runLocked(cmd, signals, held.Done())
 		}
 		select {
 		case <-ctx.Done():

@@ -83,7 +83,8 @@ var commands = map[string]func(context.Context, []string, io.Reader, io.Writer, 
 }
 
 func runKV(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	names := append(slices.Sorted(maps.Keys(commands)), "lease grant", "lease list", "lease keep", "lease revoke", "members lead", "members forget")
+	names := append(slices.Sorted(maps.Keys(commands)), "lease grant", "lease list", "lease keep", "lease revoke",
+		"members lead", "members forget")
 	return cli.Tool{Name: "kv", Commands: names, Dispatch: dispatchCommand}.Run(ctx, args, stdin, stdout, stderr)
 }
 
@@ -113,7 +114,8 @@ func exitCodeFor(err error) int {
 	switch {
 	case errors.As(err, &e):
 		return e.code
-	case errors.As(err, new(*clusterparts.FieldError)), errors.Is(err, raftstore.ErrTooLarge): // an argument that the store refuses
+	case errors.As(err, new(*clusterparts.FieldError)), errors.Is(err, raftstore.ErrTooLarge):
+		// An argument that the store refuses.
 		return exitUsage
 	case errors.Is(err, raftstore.ErrUnknownOutcome):
 		return exitUnknownOutcome
@@ -161,7 +163,10 @@ func checkParsedArgs(f *flag.FlagSet, err error, least, most int) error {
 		case most > least:
 			takes += fmt.Sprint(" to ", most)
 		}
-		return &exitError{exitUsage, fmt.Sprintf("%s: wrong number of arguments, %d; it takes %s; see kv %s -h", f.Name(), n, takes, f.Name())}
+		return &exitError{
+			exitUsage,
+			fmt.Sprintf("%s: wrong number of arguments, %d; it takes %s; see kv %s -h", f.Name(), n, takes, f.Name()),
+		}
 	}
 	return nil
 }

@@ -97,7 +97,18 @@ func TestThreeProcesses(t *testing.T) {
 	var nodes []*process
 	var urls []string
 	args := func(i int) []string {
-		return []string{"-name", fmt.Sprint("n", i), "-dir", filepath.Join(dir, fmt.Sprint("n", i)), "-listen", at[i], "-expect", "3", "-join", strings.Join(at, ",")}
+		return []string{
+			"-name",
+			fmt.Sprint("n", i),
+			"-dir",
+			filepath.Join(dir, fmt.Sprint("n", i)),
+			"-listen",
+			at[i],
+			"-expect",
+			"3",
+			"-join",
+			strings.Join(at, ","),
+		}
 	}
 	for i := range at {
 		p, url := startNode(t, args(i)...)
@@ -116,7 +127,8 @@ func TestThreeProcesses(t *testing.T) {
 		t.Helper()
 		s, err := watching.out.ReadBytes('\n')
 		var c change
-		if jerr := json.Unmarshal(s, &c); err != nil || jerr != nil || c.Op != op || c.Key != key || c.valueText() != value {
+		jerr := json.Unmarshal(s, &c)
+		if err != nil || jerr != nil || c.Op != op || c.Key != key || c.valueText() != value {
 			t.Errorf("the watch saw %s, %v; want %s %s %q", s, err, op, key, value)
 		}
 	}
@@ -202,7 +214,8 @@ func TestJoins(t *testing.T) {
 func TestLockSignal(t *testing.T) {
 	_, url := startNode(t, "-dir", t.TempDir())
 	file := filepath.Join(t.TempDir(), "f")
-	p := startProcess(t, "lock", "-server", url, "l", "sh", "-c", `trap 'sleep 0.3; echo cleaned > "$0"; exit 7' INT; echo ready; while :; do sleep 0.05; done`, file)
+	p := startProcess(t, "lock", "-server", url, "l", "sh", "-c",
+		`trap 'sleep 0.3; echo cleaned > "$0"; exit 7' INT; echo ready; while :; do sleep 0.05; done`, file)
 	for _, want := range []string{"", "ready"} { // the token first
 		if s, err := p.out.ReadString('\n'); err != nil || want != "" && strings.TrimSpace(s) != want {
 			t.Fatalf("%q, %v", s, err)
@@ -211,7 +224,8 @@ func TestLockSignal(t *testing.T) {
 	if err := p.Process.Signal(os.Interrupt); err != nil {
 		t.Fatal(err)
 	}
-	if out, code := kv(t, "", "lock", "-server", url, "l", "cat", file); code != exitOK || !strings.HasSuffix(out, "\ncleaned\n") {
+	out, code := kv(t, "", "lock", "-server", url, "l", "cat", file)
+	if code != exitOK || !strings.HasSuffix(out, "\ncleaned\n") {
 		t.Errorf("the next holder: exit code %d, %q", code, out)
 	}
 	p.Wait()
@@ -278,12 +292,14 @@ func TestCertificatesAndPermissions(t *testing.T) {
 	var urls []string
 	for i := range at {
 		name := fmt.Sprint("n", i)
-		_, url := startNode(t, "-name", name, "-dir", filepath.Join(dir, name), "-listen", at[i], "-expect", "3", "-join", strings.Join(at, ","),
+		_, url := startNode(t, "-name", name, "-dir", filepath.Join(dir, name), "-listen", at[i], "-expect", "3",
+			"-join", strings.Join(at, ","),
 			"-certs", good, "-permit", permit)
 		urls = append(urls, url)
 	}
 	as := func(folder, name string, args ...string) (string, int) {
-		return kv(t, "", append([]string{args[0], "-certs", folder, "-as", name, "-server", strings.Join(urls, ",")}, args[1:]...)...)
+		return kv(t, "", append([]string{args[0], "-certs", folder, "-as", name, "-server", strings.Join(urls, ",")},
+			args[1:]...)...)
 	}
 	for _, c := range []struct {
 		who  string
@@ -319,7 +335,11 @@ func TestCertificatesAndPermissions(t *testing.T) {
 			t.Errorf("%s: kv %s: exit code %d, %q; want %d", c.who, c.args, code, out, c.code)
 		}
 	}
-	for _, c := range [][]string{{"-if", "app/a exists", "-then", "get other"}, {"-if", "other absent"}, {"-else", "del config/a"}} {
+	for _, c := range [][]string{
+		{"-if", "app/a exists", "-then", "get other"},
+		{"-if", "other absent"},
+		{"-else", "del config/a"},
+	} {
 		if out, code := as(good, "app", append([]string{"txn"}, c...)...); code != exitDenied {
 			t.Errorf("kv txn %q: exit code %d, %q", c, code, out)
 		}
@@ -357,10 +377,12 @@ func TestCertificatesAndPermissions(t *testing.T) {
 	if _, code := kv(t, "", "restore", "-name", "n9", "-dir", filepath.Join(dir, "n9"), file); code != exitUsage {
 		t.Errorf("restored over a node: %d", code)
 	}
-	if out, code := kv(t, "", "get", "-certs", bad, "-server", at[0], "config/a"); code != exitFailure || !strings.Contains(out, "certificate") {
+	out, code := kv(t, "", "get", "-certs", bad, "-server", at[0], "config/a")
+	if code != exitFailure || !strings.Contains(out, "certificate") {
 		t.Errorf("with a certificate of another authority: exit code %d, %q", code, out)
 	}
-	if out, code := kv(t, "", "get", "-server", at[0], "config/a"); code != exitFailure || !strings.Contains(out, "speaks TLS") {
+	if out, code := kv(t, "", "get", "-server", at[0], "config/a"); code != exitFailure ||
+		!strings.Contains(out, "speaks TLS") {
 		t.Errorf("without one: exit code %d, %q", code, out)
 	}
 }
@@ -388,7 +410,8 @@ func TestOtherOrigins(t *testing.T) {
 	if out, code := kv(t, "", "put", "-server", url, "a", "1"); code != 0 {
 		t.Fatal(out)
 	}
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, url+"/txn", strings.NewReader(`{"then": ["del a"]}`))
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, url+"/txn",
+		strings.NewReader(`{"then": ["del a"]}`))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -398,7 +421,8 @@ func TestOtherOrigins(t *testing.T) {
 		t.Fatal(err)
 	}
 	resp.Body.Close()
-	if out, code := kv(t, "", "get", "-server", url, "a"); resp.StatusCode != http.StatusForbidden || code != 0 || out != "1" {
+	out, code := kv(t, "", "get", "-server", url, "a")
+	if resp.StatusCode != http.StatusForbidden || code != 0 || out != "1" {
 		t.Errorf("%s; then %q, exit code %d", resp.Status, out, code)
 	}
 }

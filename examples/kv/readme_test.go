@@ -71,14 +71,16 @@ func TestReadme(t *testing.T) {
 	_, port, _ := strings.Cut(free[3], ":")
 	for i, s := range all {
 		c := strings.ReplaceAll(s.command, "./kv serve -dir one", "./kv serve -http 127.0.0.1:"+port+" -dir one")
-		c = regexp.MustCompile(`^((?:until )?\./kv (?:put|get)) greeting`).ReplaceAllString(c, "$1 -server 127.0.0.1:"+port+" greeting")
+		c = regexp.MustCompile(`^((?:until )?\./kv (?:put|get)) greeting`).ReplaceAllString(c,
+			"$1 -server 127.0.0.1:"+port+" greeting")
 		c = strings.ReplaceAll(c, "go build", "go -C "+root+" build -o $PWD/kv "+"./examples/kv #")
 		fmt.Fprintf(&script, "%s\nprintf '\\n=== %d %%s\\n' $?\n", c, i)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	dir := t.TempDir()
-	cmd := exec.CommandContext(ctx, "bash", "-c", "trap 'kill $(jobs -p) 2> /dev/null' EXIT\nexec 2>&1\n"+script.String())
+	cmd := exec.CommandContext(ctx, "bash",
+		"-c", "trap 'kill $(jobs -p) 2> /dev/null' EXIT\nexec 2>&1\n"+script.String())
 	cmd.Dir, cmd.WaitDelay = dir, 5*time.Second
 	out, err := cmd.CombinedOutput()
 	got := string(out)
@@ -102,7 +104,8 @@ func TestReadme(t *testing.T) {
 	}
 }
 
-// compareOutput returns an error if the output differs. A last line of [N] is the expected exit status; the default is 0.
+// compareOutput returns an error if the output differs. A last line of [N] is the expected exit status; the default is
+// 0.
 func compareOutput(want []string, got, status string) error {
 	wantStatus := "0"
 	if n := len(want); n > 0 && regexp.MustCompile(`^\[\d+\]$`).MatchString(want[n-1]) {

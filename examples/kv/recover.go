@@ -22,7 +22,8 @@ then the highest index. Start it with -join empty; the others join it with empty
 	addDataDirFlags(f, &cfg)
 	out.addOutputFlag(f)
 	f.BoolVar(&options.DryRun, "look", false, "only print the folder's state")
-	f.BoolVar(&options.DropDamaged, "drop-damaged", false, "of a damaged log, keep what stands before the damage and drop the acknowledged writes after it")
+	f.BoolVar(&options.DropDamaged, "drop-damaged", false,
+		"of a damaged log, keep what stands before the damage and drop the acknowledged writes after it")
 	if err := parseCommandArgs(f, args, 0, 0); err != nil {
 		return err
 	}
@@ -33,7 +34,15 @@ then the highest index. Start it with -join empty; the others join it with empty
 	if err != nil {
 		return err
 	}
-	result := fields{"id": c.ID, "cluster": c.Cluster, "term": c.Term, "index": c.Index, "revision": c.Revision, "keys": c.Keys, "voters": c.Voters}
+	result := fields{
+		"id":       c.ID,
+		"cluster":  c.Cluster,
+		"term":     c.Term,
+		"index":    c.Index,
+		"revision": c.Revision,
+		"keys":     c.Keys,
+		"voters":   c.Voters,
+	}
 	loss := ""
 	if l := c.Loss; l != nil {
 		result["loss"] = fields{"damage": l.Damage.Error(), "entries": l.Entries, "keys": l.Keys, "files": l.Files}
@@ -49,7 +58,8 @@ func describeLoss(l *raftstore.Loss, dryRun bool) string {
 		verb = "would drop"
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "%v\n%s at least %d log entries; the readable ones write %d keys\n", &l.Damage, verb, l.Entries, len(l.Keys))
+	fmt.Fprintf(&b, "%v\n%s at least %d log entries; the readable ones write %d keys\n",
+		&l.Damage, verb, l.Entries, len(l.Keys))
 	for _, key := range l.Keys {
 		fmt.Fprintf(&b, "  %q\n", key)
 	}

@@ -24,19 +24,24 @@ import (
 // serveCommand runs a node.
 func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
 	var cfg raftstore.Config
-	f := newCommandFlags("serve", "", "Runs a node of the store until it is interrupted. It serves clients at -listen, and HTTP at -http.", stderr)
+	f := newCommandFlags("serve", "",
+		"Runs a node of the store until it is interrupted. It serves clients at -listen, and HTTP at -http.", stderr)
 	f.StringVar(&cfg.Name, "name", "n1", "the node's `name`, unique in its cluster")
 	f.StringVar(&cfg.Dir, "dir", "", "the node's own `folder`; required")
 	f.StringVar(&cfg.Listen, "listen", "127.0.0.1:0", "TCP `address` for the other nodes and for clients; port 0: any")
-	f.StringVar(&cfg.Advertise, "advertise", "", "`address` advertised to other nodes; port 0: the bound one (default: -listen's)")
+	f.StringVar(&cfg.Advertise, "advertise", "",
+		"`address` advertised to other nodes; port 0: the bound one (default: -listen's)")
 	f.StringVar(&cfg.Cluster, "cluster", "", "`name` of the cluster; others are refused")
-	f.IntVar(&cfg.BootstrapExpect, "expect", 0, "form a cluster when this many `nodes` have found each other; 0: only join one, 1: at once, whatever -join says\n(default: 0 where -join names other nodes, and with -learner; else 1)")
+	f.IntVar(&cfg.BootstrapExpect, "expect", 0,
+		"form a cluster when this many `nodes` have found each other; 0: only join one, 1: at once, whatever -join says\n(default: 0 where -join names other nodes, and with -learner; else 1)")
 	join := f.String("join", "", "`addresses` (-listen) of other nodes, comma-separated")
 	f.Int64Var(&cfg.Quota, "quota", 0, "size in `bytes`, including history, above which puts are refused; 0: no limit")
 	f.BoolVar(&cfg.Learner, "learner", false, "never vote")
 	address := f.String("http", "127.0.0.1:8001", "`address` to serve on; without -certs it has no access control")
-	certs := f.String("certs", "", "`folder` with ca.crt, NAME.crt and NAME.key, for nodes and users alike; replaced files are reloaded")
-	permit := f.String("permit", "", "`file` with the permissions of nodes and users: [{\"Name\": ..., \"Read\": [prefixes], \"Write\": [prefixes]}];\nnodes that vote, and users for compact and such, need Write [\"\"]; needs -certs")
+	certs := f.String("certs", "",
+		"`folder` with ca.crt, NAME.crt and NAME.key, for nodes and users alike; replaced files are reloaded")
+	permit := f.String("permit", "",
+		"`file` with the permissions of nodes and users: [{\"Name\": ..., \"Read\": [prefixes], \"Write\": [prefixes]}];\nnodes that vote, and users for compact and such, need Write [\"\"]; needs -certs")
 	var out output
 	out.addOutputFlag(f)
 	verbose := f.Bool("v", false, "log to standard error")
@@ -49,7 +54,9 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 	// With -join, the default is to wait: a second cluster would be worse than a node that does not start.
 	if !isFlagGiven(f, "expect") {
 		cfg.BootstrapExpect = 1
-		if cfg.Learner || slices.ContainsFunc(cfg.Join, func(a string) bool { return a != cfg.Listen && a != cfg.Advertise }) {
+		if cfg.Learner || slices.ContainsFunc(cfg.Join, func(a string) bool {
+			return a != cfg.Listen && a != cfg.Advertise
+		}) {
 			cfg.BootstrapExpect = 0
 		}
 	}
@@ -58,7 +65,9 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 	}
 	var err error
 	if *certs != "" {
-		cfg.TLS, err = loadCerts(*certs, cfg.Name, func(cert, key, ca string) (*tls.Config, error) { return raftstore.LoadTLS(cert, key, ca, cfg.Logger) })
+		cfg.TLS, err = loadCerts(*certs, cfg.Name, func(cert, key, ca string) (*tls.Config, error) {
+			return raftstore.LoadTLS(cert, key, ca, cfg.Logger)
+		})
 	}
 	if err == nil && *permit != "" {
 		cfg.Permissions, err = loadPermissions(*permit)
@@ -87,7 +96,9 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 }
 
 // serveStore runs a node until ctx ends or something fails.
-func serveStore(ctx context.Context, cfg raftstore.Config, address string, out output, stdout io.Writer) (opened bool, err error) {
+func serveStore(
+	ctx context.Context, cfg raftstore.Config, address string, out output, stdout io.Writer,
+) (opened bool, err error) {
 	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", address)
 	if err != nil {
 		return false, err
@@ -103,14 +114,17 @@ func serveStore(ctx context.Context, cfg raftstore.Config, address string, out o
 	calls, end := context.WithCancel(context.WithoutCancel(ctx)) // ends watches, which Shutdown would wait for
 	defer end()
 	srv := &http.Server{
-		Handler: newHTTPHandler(store, cfg.Permissions), BaseContext: func(net.Listener) context.Context { return calls },
-		ReadHeaderTimeout: 10 * time.Second, ErrorLog: slog.NewLogLogger(loggerOrDiscard(cfg.Logger).Handler(), slog.LevelDebug),
+		Handler:           newHTTPHandler(store, cfg.Permissions),
+		BaseContext:       func(net.Listener) context.Context { return calls },
+		ReadHeaderTimeout: 10 * time.Second,
+		ErrorLog:          slog.NewLogLogger(loggerOrDiscard(cfg.Logger).Handler(), slog.LevelDebug),
 	}
 	var wg sync.WaitGroup
 	served := make(chan error, 1)
 	wg.Go(func() { served <- srv.Serve(l) })
 	nodes, commands := store.AdvertisedHost(), fmt.Sprint(scheme, "://", l.Addr())
-	_ = out.printResult(stdout, fields{"name": cfg.Name, "nodes": nodes, "commands": commands}, // a node serves without its output too
+	// A node serves without its output too.
+	_ = out.printResult(stdout, fields{"name": cfg.Name, "nodes": nodes, "commands": commands},
 		"node %s: nodes at %s, commands at %s\n", cfg.Name, nodes, commands)
 
 	select {

@@ -85,7 +85,11 @@ func executeCommand(ctx context.Context, m *membership.Members, word, rest strin
 		}
 		return nil
 	case "key":
-		change := map[string]func(context.Context, []byte) error{"add": m.AddKey, "use": m.UseKey, "remove": m.RemoveKey}[first]
+		change := map[string]func(context.Context, []byte) error{
+			"add":    m.AddKey,
+			"use":    m.UseKey,
+			"remove": m.RemoveKey,
+		}[first]
 		if change == nil {
 			return errors.New("key add|use|remove KEY")
 		}

@@ -33,7 +33,8 @@ func TestReadKeyFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, err := readKeyFile(file)
-		if !strings.Contains(fmt.Sprint(err), fault) || fault == "" && !slices.EqualFunc(got, [][]byte{key, membership.Plaintext()}, bytes.Equal) {
+		if !strings.Contains(fmt.Sprint(err), fault) ||
+			fault == "" && !slices.EqualFunc(got, [][]byte{key, membership.Plaintext()}, bytes.Equal) {
 			t.Errorf("%q: %q, %v", text, got, err)
 		}
 	}

@@ -102,20 +102,24 @@ func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
 	f.StringVar(&c.Name, "name", "", "the member's `name`, unique in the cluster (default: the host's)")
 	f.StringVar(&c.Cluster, "cluster", "demo", "`name` of the cluster; others are refused")
 	f.StringVar(&c.Listen, "listen", "127.0.0.1:0", "UDP and TCP `address` to listen on; port 0: any")
-	f.TextVar(&c.Advertise, "advertise", netip.AddrPort{}, "`address` at which other members reach this one (default: -listen's)")
-	f.Func("seed", "`address` of a member to join, or a list with commas or spaces; may be given several times", func(s string) error {
-		seeds := strings.FieldsFunc(s, func(r rune) bool { return strings.ContainsRune(", \t\r\n\ufeff", r) })
-		if len(seeds) == 0 {
-			return errors.New("no address") // an empty variable must not start a second cluster
-		}
-		c.Seeds = append(c.Seeds, seeds...)
-		return nil
-	})
+	f.TextVar(&c.Advertise, "advertise", netip.AddrPort{},
+		"`address` at which other members reach this one (default: -listen's)")
+	f.Func("seed", "`address` of a member to join, or a list with commas or spaces; may be given several times",
+		func(s string) error {
+			seeds := strings.FieldsFunc(s, func(r rune) bool { return strings.ContainsRune(", \t\r\n\ufeff", r) })
+			if len(seeds) == 0 {
+				return errors.New("no address") // an empty variable must not start a second cluster
+			}
+			c.Seeds = append(c.Seeds, seeds...)
+			return nil
+		})
 	f.StringVar(&c.Dir, "dir", "", "`folder` in which to remember members, so that a restart needs no seeds")
-	f.Func("keys", "`file` with a key per line (16, 24 or 32 bytes in hex or base64, or the word plaintext); the first encrypts (default: no encryption)", func(s string) (err error) {
-		c.Keys, err = readKeyFile(s)
-		return err
-	})
+	f.Func("keys",
+		"`file` with a key per line (16, 24 or 32 bytes in hex or base64, or the word plaintext); the first encrypts (default: no encryption)",
+		func(s string) (err error) {
+			c.Keys, err = readKeyFile(s)
+			return err
+		})
 	f.Func("label", "`key=value` label of this member; may be given several times", func(s string) error {
 		k, v, _ := strings.Cut(s, "=")
 		c.Attributes.Labels[k] = v
@@ -142,7 +146,8 @@ func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
 	f.DurationVar(&opt.limit, "limit", 0, "end after this `time`; with -wait that is a failure (default: never)")
 	verbose := f.Bool("v", false, "log to standard error")
 	f.Usage = func() {
-		fmt.Fprint(f.Output(), "usage: members [flags]\n\nJoins a cluster by gossip, shows its members, and shuts down when interrupted. On a terminal it keeps a table\nup to date; elsewhere, and with -i, it prints a line for each change.\n\n")
+		fmt.Fprint(f.Output(),
+			"usage: members [flags]\n\nJoins a cluster by gossip, shows its members, and shuts down when interrupted. On a terminal it keeps a table\nup to date; elsewhere, and with -i, it prints a line for each change.\n\n")
 		f.PrintDefaults()
 	}
 	if err := cli.Parse(f, args); err != nil {
@@ -179,7 +184,10 @@ func printTroubles(ctx context.Context, members *membership.Members, out *printe
 		if members.Stats().UDPBlocked {
 			err = errUDPBlocked
 		}
-		for _, kind := range []error{errUDPBlocked, membership.ErrOtherCluster, membership.ErrKey, membership.ErrEncryption, membership.ErrNoIdentity} {
+		for _, kind := range []error{
+			errUDPBlocked, membership.ErrOtherCluster, membership.ErrKey, membership.ErrEncryption,
+			membership.ErrNoIdentity,
+		} {
 			if errors.Is(err, kind) && !printed[kind] {
 				printed[kind] = true
 				out.printNotice("warning", "", err.Error())
@@ -201,7 +209,8 @@ func printChanges(ctx context.Context, members *membership.Members, opt options,
 	for ev, err := range members.Watch(ctx) {
 		switch {
 		case errors.Is(err, context.DeadlineExceeded) && opt.wait > 0:
-			return errors.Join(fmt.Errorf("after %v, %d of %d members are up", opt.limit, len(up), opt.wait), members.JoinError())
+			return errors.Join(fmt.Errorf("after %v, %d of %d members are up", opt.limit, len(up), opt.wait),
+				members.JoinError())
 		case err != nil && ctx.Err() != nil:
 			return nil
 		case err != nil:

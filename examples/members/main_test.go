@@ -41,7 +41,11 @@ func start(t *testing.T, args ...string) *process {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &process{cmd: exec.Command(exe, append([]string{"-o", "json", "-limit", "60s", "-preset", "local"}, args...)...), lines: make(chan jsonLine, 1000), err: &strings.Builder{}}
+	p := &process{
+		cmd:   exec.Command(exe, append([]string{"-o", "json", "-limit", "60s", "-preset", "local"}, args...)...),
+		lines: make(chan jsonLine, 1000),
+		err:   &strings.Builder{},
+	}
 	p.cmd.Env = append(os.Environ(), "CLUSTERPARTS_MEMBERS=1")
 	p.cmd.Stderr = p.err
 	in, err1 := p.cmd.StdinPipe()
@@ -131,7 +135,8 @@ func TestClusterOfProcesses(t *testing.T) {
 	if !strings.Contains(g.err.String(), "1 of 2 members") {
 		t.Errorf("said %q", g.err)
 	}
-	if l := start(t, "-name", "h", "-seed", seed+","+seed).sees(t, "", "warning"); !strings.Contains(l.Text, "the peer requires it") {
+	l := start(t, "-name", "h", "-seed", seed+","+seed).sees(t, "", "warning")
+	if !strings.Contains(l.Text, "the peer requires it") {
 		t.Errorf("without the key: %+v", l)
 	}
 }
@@ -157,7 +162,8 @@ func TestCommands(t *testing.T) {
 	}
 	say("set zone=z9", "done", "")
 	say("drain", "done", "")
-	for l := a.sees(t, "b", "alive"); !l.Attributes.Draining || l.Attributes.Labels["zone"] != "z9"; l = a.sees(t, "b", "alive") {
+	for l := a.sees(t, "b", "alive"); !l.Attributes.Draining ||
+		l.Attributes.Labels["zone"] != "z9"; l = a.sees(t, "b", "alive") {
 	}
 	say("publish news hello, all", "done", "")
 	if l := a.sees(t, "b", "message"); l.Text != "hello, all" {
@@ -233,13 +239,25 @@ func TestLines(t *testing.T) {
 		{membership.Member{Name: "b", State: membership.Left}, "left      b\n"},
 		{membership.Member{Name: "b", State: membership.Suspect, Addr: at, Health: 5, Degraded: true, Stale: true},
 			"suspect   b                10.0.0.1:7946         (unwell) (by a member that is itself unwell) (out of date)\n"},
-		{membership.Member{Name: "a", State: membership.Alive, Addr: at, Attributes: membership.Attributes{Cordoned: true}},
-			"alive     a                10.0.0.1:7946         (cordoned) (this member)\n"},
+		{
+			membership.Member{
+				Name:       "a",
+				State:      membership.Alive,
+				Addr:       at,
+				Attributes: membership.Attributes{Cordoned: true},
+			},
+			"alive     a                10.0.0.1:7946         (cordoned) (this member)\n",
+		},
 	} {
 		var out strings.Builder
 		p := printer{w: bufio.NewWriter(&out), self: "a"}
 		for range 2 { // an unchanged member is not printed again
-			if err := p.printMemberEvent(clusterparts.Event[membership.Member]{Op: clusterparts.Put, Key: c.m.Name, Value: c.m}, 1); err != nil || out.String() != c.want {
+			err := p.printMemberEvent(clusterparts.Event[membership.Member]{
+				Op:    clusterparts.Put,
+				Key:   c.m.Name,
+				Value: c.m,
+			}, 1)
+			if err != nil || out.String() != c.want {
 				t.Errorf("%q, %v; want %q", out.String(), err, c.want)
 			}
 			c.m.Agreed = true
@@ -254,11 +272,14 @@ func TestLines(t *testing.T) {
 
 func TestText(t *testing.T) {
 	var out strings.Builder
-	if code := runMember(t.Context(), []string{"-name", "a", "-wait", "1", "-label", "zone=z1", "-label", "app=web"}, &out, os.Stderr); code != 0 {
+	code := runMember(t.Context(), []string{"-name", "a", "-wait", "1", "-label", "zone=z1", "-label", "app=web"}, &out,
+		os.Stderr)
+	if code != 0 {
 		t.Fatal("exit code", code)
 	}
 	lines := strings.Split(strings.TrimSpace(out.String()), "\n")
-	if len(lines) != 2 || !strings.HasPrefix(lines[0], fmt.Sprintf("%-9s %-16s 127.0.0.1:", "alive", "a")) || !strings.HasSuffix(lines[0], " app=web zone=z1 (this member)") || lines[1] != "-- that is everybody: 1 up" {
+	if len(lines) != 2 || !strings.HasPrefix(lines[0], fmt.Sprintf("%-9s %-16s 127.0.0.1:", "alive", "a")) ||
+		!strings.HasSuffix(lines[0], " app=web zone=z1 (this member)") || lines[1] != "-- that is everybody: 1 up" {
 		t.Errorf("printed %q", lines)
 	}
 }

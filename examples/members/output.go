@@ -29,15 +29,17 @@ type printer struct {
 
 // jsonLine is what -o json prints.
 type jsonLine struct {
-	Event       string                 `json:"event"` // member, forgotten, synced; message, answer, silent, done, fault, warning
-	Text        string                 `json:"text,omitempty"`
-	Name        string                 `json:"name,omitempty"`
-	State       string                 `json:"state,omitempty"`
-	Addr        string                 `json:"addr,omitempty"`
-	Boot        string                 `json:"boot,omitempty"`
-	Since       *time.Time             `json:"since,omitempty"`
-	Health      uint8                  `json:"health,omitempty"`      // self-reported, from 0 (healthy) to 7
-	Degraded    bool                   `json:"degraded,omitempty"`    // the observer is unhealthy, so its view is unreliable
+	// Member, forgotten, synced; message, answer, silent, done, fault, warning.
+	Event  string     `json:"event"`
+	Text   string     `json:"text,omitempty"`
+	Name   string     `json:"name,omitempty"`
+	State  string     `json:"state,omitempty"`
+	Addr   string     `json:"addr,omitempty"`
+	Boot   string     `json:"boot,omitempty"`
+	Since  *time.Time `json:"since,omitempty"`
+	Health uint8      `json:"health,omitempty"` // self-reported, from 0 (healthy) to 7
+	// The observer is unhealthy, so its view is unreliable.
+	Degraded    bool                   `json:"degraded,omitempty"`
 	Agreed      bool                   `json:"agreed,omitempty"`      // another member sees the same members up
 	Stale       bool                   `json:"stale,omitempty"`       // newer attributes have not arrived
 	Unreachable bool                   `json:"unreachable,omitempty"` // the others cannot reach this member
@@ -60,7 +62,11 @@ func (p *printer) printMemberEvent(ev clusterparts.Event[membership.Member], up 
 	m := ev.Value
 	switch ev.Op {
 	case clusterparts.Put:
-		l.Event, l.State, l.Boot, l.Since, l.Attributes = "member", strings.ToLower(m.State.String()), m.Boot, &m.Since, &m.Attributes
+		l.Event = "member"
+		l.State = strings.ToLower(m.State.String())
+		l.Boot = m.Boot
+		l.Since = &m.Since
+		l.Attributes = &m.Attributes
 		l.Health, l.Degraded, l.Agreed, l.Stale, l.Unreachable = m.Health, m.Degraded, m.Agreed, m.Stale, m.Unreachable
 		if m.Addr.IsValid() {
 			l.Addr = m.Addr.String()
@@ -110,7 +116,8 @@ func formatMemberRow(m membership.Member, self string) string {
 	if m.Addr.IsValid() {
 		addr = m.Addr.String()
 	}
-	return strings.TrimRight(fmt.Sprintf("%-9s %-16s %-21s%s%s", m.State, m.Name, addr, formatLabels(m.Attributes), formatMarkers(m, self)), " ")
+	return strings.TrimRight(fmt.Sprintf("%-9s %-16s %-21s%s%s",
+		m.State, m.Name, addr, formatLabels(m.Attributes), formatMarkers(m, self)), " ")
 }
 
 func formatLabels(a membership.Attributes) string {

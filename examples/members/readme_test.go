@@ -25,7 +25,9 @@ type shell struct {
 func newShell(t *testing.T, dir, script string) *shell {
 	t.Helper()
 	s := &shell{t: t, lines: make(chan string, 1000), cmd: exec.Command("bash", "-c", "trap : TERM\n"+script+"\nwait")}
-	s.cmd.Dir, s.cmd.Env, s.cmd.SysProcAttr = dir, append(os.Environ(), "CLUSTERPARTS_MEMBERS=1"), &syscall.SysProcAttr{Setpgid: true}
+	s.cmd.Dir = dir
+	s.cmd.Env = append(os.Environ(), "CLUSTERPARTS_MEMBERS=1")
+	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	in, err1 := s.cmd.StdinPipe()
 	out, err2 := s.cmd.StdoutPipe()
 	s.cmd.Stderr = s.cmd.Stdout
@@ -79,8 +81,8 @@ func (s *shell) prints(lines ...string) {
 	}
 }
 
-// TestReadme runs the README's commands with the test binary and a free port: first two members, then five, one of which
-// receives commands.
+// TestReadme runs the README's commands with the test binary and a free port: first two members, then five, one of
+// which receives commands.
 func TestReadme(t *testing.T) {
 	t.Parallel() // TestMain checks for leaks
 	b, err := os.ReadFile("README.md")
@@ -100,7 +102,8 @@ func TestReadme(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.Close() // another process could take the port before n1, but that is unlikely
-	text := strings.NewReplacer("127.0.0.1:7946", l.Addr().String(), "go run ./examples/members", "./members", "go build ./examples/members", "true").Replace(string(b))
+	text := strings.NewReplacer("127.0.0.1:7946", l.Addr().String(), "go run ./examples/members",
+		"./members", "go build ./examples/members", "true").Replace(string(b))
 	var commands, rest [3][]string // per code block
 	for i, block := range regexp.MustCompile("(?s)```\n(.*?)\n```").FindAllStringSubmatch(text, -1) {
 		for _, line := range strings.Split(block[1], "\n") {

@@ -44,7 +44,8 @@ func TestTable(t *testing.T) {
 	send := func(op clusterparts.Op, name string, s membership.State) {
 		t.Helper()
 		m := membership.Member{Name: name, State: s, Since: at}
-		if err := p.printMemberEvent(clusterparts.Event[membership.Member]{Op: op, Key: name, Value: m}, 0); err != nil {
+		err := p.printMemberEvent(clusterparts.Event[membership.Member]{Op: op, Key: name, Value: m}, 0)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -66,7 +67,8 @@ func TestTable(t *testing.T) {
 	for i := range 30 {
 		send(clusterparts.Put, fmt.Sprintf("n%02d", i), membership.Alive)
 	}
-	if lines := strings.Split(screen(t, out.String()), "\n"); len(lines) != 1+1+maxTableRows+1 || lines[1] != "31 up, 1 down" || lines[len(lines)-1] != "and 12 more" {
+	lines := strings.Split(screen(t, out.String()), "\n")
+	if len(lines) != 1+1+maxTableRows+1 || lines[1] != "31 up, 1 down" || lines[len(lines)-1] != "and 12 more" {
 		t.Errorf("shows %q", lines)
 	}
 }

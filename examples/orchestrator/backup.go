@@ -45,7 +45,8 @@ func restoreBackup(_ context.Context, c *call) error {
 		return err
 	}
 	defer file.Close()
-	if _, err := raftstore.VerifyBackup(io.NewSectionReader(file, 0, math.MaxInt64)); err != nil { // before the advice to give up a store
+	if _, err := raftstore.VerifyBackup(io.NewSectionReader(file, 0, math.MaxInt64)); err != nil {
+		// Before the advice to give up a store.
 		return fmt.Errorf("%s is not an intact backup: %w", file.Name(), err)
 	} else if s.has(storeDir) {
 		return fmt.Errorf("this node has a store; stop all servers, and move %s away on each", s.path(storeDir))
@@ -60,7 +61,8 @@ func restoreBackup(_ context.Context, c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.printf("Restored %d keys from %s.\nRun \"orchestrator up\" here, and then \"orchestrator join\" on the other servers.\n", info.Keys, info.Time.Format(time.RFC3339))
+	return c.printf("Restored %d keys from %s.\nRun \"orchestrator up\" here, and then \"orchestrator join\" on the other servers.\n",
+		info.Keys, info.Time.Format(time.RFC3339))
 }
 
 func installSecretsKey(s *settings, from string) error {
@@ -68,7 +70,9 @@ func installSecretsKey(s *settings, from string) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) || err == nil && from == "" {
 		return err
 	} else if from == "" {
-		return errors.New("the backup's Secrets and authorities are encrypted; name a copy of a server's secrets.key with -key")
+		return errors.New(
+			"the backup's Secrets and authorities are encrypted; name a copy of a server's secrets.key with -key",
+		)
 	}
 	key, err := os.ReadFile(from)
 	if err != nil {
@@ -76,7 +80,9 @@ func installSecretsKey(s *settings, from string) error {
 	} else if len(key) != 32 {
 		return fmt.Errorf("%s has %d bytes; a secrets.key has 32", from, len(key))
 	} else if own != nil && !bytes.Equal(own, key) {
-		return fmt.Errorf("this node has another key; leave -key out if it was a server of that cluster, or else remove %s", s.Dir)
+		return fmt.Errorf(
+			"this node has another key; leave -key out if it was a server of that cluster, or else remove %s", s.Dir,
+		)
 	}
 	return errors.Join(os.MkdirAll(s.Dir, 0o700), atomicwriter.WriteFile(s.path(secretsKeyFile), key, 0o600))
 }

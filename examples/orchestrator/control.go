@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// A command reaches the running node as an HTTP request on a socket that only root can open. The query has the command line, and the
-// bodies are its input and output. Its error is a trailer, since it may follow output.
+// A command reaches the running node as an HTTP request on a socket that only root can open. The query has the command
+// line, and the bodies are its input and output. Its error is a trailer, since it may follow output.
 const errorTrailer = "Command-Error"
 
 // askNode has the running node serve the call.
@@ -27,11 +27,14 @@ func askNode(ctx context.Context, c *call) error {
 		return fmt.Errorf(`no node is running in %s; start it with "orchestrator up": %w`, c.settings.Dir, err)
 	}
 	defer conn.Close()
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://node/?"+url.Values{"line": c.line}.Encode(), c.in)
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost,
+		"http://node/?"+url.Values{"line": c.line}.Encode(), c.in)
 	if err != nil {
 		return err
 	}
-	transport := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
+	transport := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) {
+		return conn, nil
+	}}
 	response, err := transport.RoundTrip(request)
 	if err != nil {
 		return err

@@ -64,7 +64,8 @@ func (n *node) listCredentials(ctx context.Context, c *call) error {
 		if credential.Revoked {
 			expires = "revoked"
 		}
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", credential.ID, kind, credential.Role, cmp.Or(credential.Name, "any"), expires)
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", credential.ID, kind, credential.Role, cmp.Or(credential.Name, "any"),
+			expires)
 	}
 	return table.Flush()
 }

@@ -1,5 +1,5 @@
-// Command orchestrator is a container orchestrator made of clusterparts, which kubectl, Helm and k9s speak to. It runs on Linux, as root.
-// See docs/tutorial.md and docs/orchestrator.md.
+// Command orchestrator is a container orchestrator made of clusterparts, which kubectl, Helm and k9s speak to. It runs
+// on Linux, as root. See docs/tutorial.md and docs/orchestrator.md.
 package main
 
 import (
@@ -53,8 +53,16 @@ func commands() []command {
 		{name: "restore", arguments: "FILE", flags: "key", summary: "make this stopped node the first server of a backup's cluster", run: restoreBackup},
 		{name: "leave", summary: "move this node's pods away, and take it out of the cluster", serve: (*node).leaveCluster, onWorkers: true},
 		{name: "forget", arguments: "NODE", summary: "remove a node that is gone for good", serve: (*node).forgetNode},
-		{name: "unit", summary: "print a unit for systemd", run: func(_ context.Context, c *call) error { return c.printf("%s", systemdUnit) }},
-		{name: "demo", summary: "show it all on five simulated machines", run: func(ctx context.Context, c *call) error { return demo.Run(ctx, c.out) }},
+		{
+			name:    "unit",
+			summary: "print a unit for systemd",
+			run:     func(_ context.Context, c *call) error { return c.printf("%s", systemdUnit) },
+		},
+		{
+			name:    "demo",
+			summary: "show it all on five simulated machines",
+			run:     func(ctx context.Context, c *call) error { return demo.Run(ctx, c.out) },
+		},
 	}
 }
 
@@ -152,7 +160,8 @@ func parseCommandLine(line []string) (*call, error) {
 
 func (c *call) flagSet() *flag.FlagSet {
 	var all, own flag.FlagSet
-	all.StringVar(&c.configFile, "config", os.Getenv("ORCHESTRATOR_CONFIG"), "the configuration `file`; without one, "+defaultConfigFile+" if it exists")
+	all.StringVar(&c.configFile, "config", os.Getenv("ORCHESTRATOR_CONFIG"),
+		"the configuration `file`; without one, "+defaultConfigFile+" if it exists")
 	all.StringVar(&c.dir, "dir", "", "the node's `directory`, in place of that in the configuration")
 	all.StringVar(&c.keyFile, "key", "", "a copy of a server's `secrets.key`, for a machine that has none")
 	all.DurationVar(&c.ttl, "ttl", 24*time.Hour, "how long it is valid")

@@ -61,7 +61,8 @@ func TestBadInputIsExplained(t *testing.T) {
 		config := "dir: node\n" + c.config
 		os.WriteFile("config.yaml", []byte(config), 0o600)
 		var out strings.Builder
-		if code := runCommandLine(t.Context(), strings.Fields(c.line), &out, &out); code != c.exitCode || !strings.Contains(out.String(), c.want) {
+		code := runCommandLine(t.Context(), strings.Fields(c.line), &out, &out)
+		if code != c.exitCode || !strings.Contains(out.String(), c.want) {
 			t.Errorf("%+v: exit code %d, and:\n%s", c, code, &out)
 		}
 		if left := must(os.ReadDir(".")); len(left) != 1 || readText("config.yaml") != config {
@@ -77,7 +78,8 @@ func TestManualHasAllCommandsAndAValidConfiguration(t *testing.T) {
 			t.Errorf("it lacks %s", c.name)
 		}
 	}
-	if err := new(settings).decode([]byte(regexp.MustCompile("(?s)```yaml(.*?)```").FindStringSubmatch(manual)[1])); err != nil {
+	err := new(settings).decode([]byte(regexp.MustCompile("(?s)```yaml(.*?)```").FindStringSubmatch(manual)[1]))
+	if err != nil {
 		t.Error(err)
 	}
 }

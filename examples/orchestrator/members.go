@@ -20,7 +20,8 @@ func (n *node) printStatus(ctx context.Context, c *call) error {
 	} else if n.IsWorker() && stats.Worker.Server == "" {
 		return fmt.Errorf("%s has no connection to a server", n.Name())
 	} else if n.IsWorker() {
-		return c.printf("Worker %s is connected to %s; %d of its %d pods are ready.\n", n.Name(), stats.Worker.Server, stats.ReadyPods, stats.LocalPods)
+		return c.printf("Worker %s is connected to %s; %d of its %d pods are ready.\n",
+			n.Name(), stats.Worker.Server, stats.ReadyPods, stats.LocalPods)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -35,10 +36,12 @@ func (n *node) printStatus(ctx context.Context, c *call) error {
 			role = "worker"
 		}
 		if status.State != "" {
-			fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", row.Key, role, status.State, status.Addr.Addr(), strings.Join(listNotes(row.Value, stats.Leader), "; "))
+			fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", row.Key, role, status.State, status.Addr.Addr(),
+				strings.Join(listNotes(row.Value, stats.Leader), "; "))
 		}
 	}
-	return errors.Join(table.Flush(), c.printf("\nVoting servers: %d. Pods: %d, of which %d are on this node.\n", stats.Store.Voters, stats.Pods, stats.LocalPods))
+	return errors.Join(table.Flush(), c.printf("\nVoting servers: %d. Pods: %d, of which %d are on this node.\n",
+		stats.Store.Voters, stats.Pods, stats.LocalPods))
 }
 
 func listNotes(info cluster.NodeInfo, leader string) (notes []string) {
@@ -52,7 +55,8 @@ func listNotes(info cluster.NodeInfo, leader string) (notes []string) {
 	}
 	for _, troubles := range []map[string]string{info.Status.Conditions, info.Status.Warnings} {
 		for _, name := range slices.Sorted(maps.Keys(troubles)) {
-			notes = append(notes, fmt.Sprintf("%q", name+": "+troubles[name])) // a worker's words must not steer the terminal
+			// A worker's words must not steer the terminal.
+			notes = append(notes, fmt.Sprintf("%q", name+": "+troubles[name]))
 		}
 	}
 	if info.Status.Message != "" {

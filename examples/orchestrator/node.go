@@ -100,7 +100,8 @@ func chooseCluster(s *settings, given []string) (servers []string, token string,
 	case len(given) > 0 && saved == nil && wasServer && s.has(storeDir):
 		err = fmt.Errorf(`this node has started a cluster; use "orchestrator up", or remove %s to join another`, s.Dir)
 	case s.Token == "" && !s.has("credentials/authority.json") && !s.has("worker/joined.json"):
-		err = fmt.Errorf(`set %s to what "orchestrator token worker" or "token server" prints on a server`, tokenVariable)
+		err = fmt.Errorf(`set %s to what "orchestrator token worker" or "token server" prints on a server`,
+			tokenVariable)
 	default:
 		return servers, s.Token, nil
 	}
@@ -135,18 +136,30 @@ func (n *node) open(cfg cluster.Config) (err error) {
 		}
 	}
 	// The node has 253 addresses for pods.
-	return errors.Join(n.SetAttributes(func(a *membership.Attributes) { a.Resources["pods"] = 250 }), n.openControlSocket())
+	return errors.Join(n.SetAttributes(func(a *membership.Attributes) {
+		a.Resources["pods"] = 250
+	}), n.openControlSocket())
 }
 
 func (n *node) openAddons() (addons []cluster.Addon, err error) {
 	s := n.settings
-	n.images, err = image.Open(image.Config{Dir: s.path("images"), Mirrors: s.Containers.Mirrors, DockerConfig: s.Containers.DockerConfig, Logger: n.log})
+	n.images, err = image.Open(image.Config{
+		Dir:          s.path("images"),
+		Mirrors:      s.Containers.Mirrors,
+		DockerConfig: s.Containers.DockerConfig,
+		Logger:       n.log,
+	})
 	if err != nil {
 		return nil, err
 	}
 	n.closers = append(n.closers, n.images.Close)
 	containers, err := container.Open(container.Config{
-		Dir: s.path("containers"), Images: n.images, RuntimeClasses: s.Containers.RuntimeClasses, SeccompDir: s.path("seccomp"), ServiceLinks: true, Logger: n.log,
+		Dir:            s.path("containers"),
+		Images:         n.images,
+		RuntimeClasses: s.Containers.RuntimeClasses,
+		SeccompDir:     s.path("seccomp"),
+		ServiceLinks:   true,
+		Logger:         n.log,
 	})
 	if err != nil {
 		return nil, err
@@ -198,7 +211,10 @@ func (n *node) announceWhenReady(ctx context.Context, c *call) error {
 		}
 		n.log.Warn("the node is not ready yet", "error", err)
 	}
-	if !slices.ContainsFunc([]string{"crun", "runc"}, func(name string) bool { _, err := exec.LookPath(name); return err == nil }) {
+	if !slices.ContainsFunc([]string{"crun", "runc"}, func(name string) bool {
+		_, err := exec.LookPath(name)
+		return err == nil
+	}) {
 		n.log.Warn("no pod starts here until the package runc or crun is installed")
 	}
 	if n.IsWorker() {
@@ -219,7 +235,8 @@ func (n *node) announceWhenReady(ctx context.Context, c *call) error {
 func (n *node) saveWhenReady(ctx context.Context, hasJoined bool) error {
 	err := n.WaitReady(ctx)
 	if err == nil && hasJoined {
-		err = atomicwriter.WriteFile(n.settings.path(serversFile), []byte(strings.Join(n.Config().Join, "\n")+"\n"), 0o600)
+		err = atomicwriter.WriteFile(n.settings.path(serversFile), []byte(strings.Join(n.Config().Join, "\n")+"\n"),
+			0o600)
 	}
 	if err != nil || n.IsWorker() {
 		return err
@@ -230,7 +247,8 @@ func (n *node) saveWhenReady(ctx context.Context, hasJoined bool) error {
 	text, err := n.api.Kubeconfig(ctx, administrator, 365*24*time.Hour)
 	if err != nil {
 		return err
-	} else if err = atomicwriter.WriteFile(n.settings.path(kubeconfigFile), text, 0o600); err != nil && n.settings.has(kubeconfigFile) {
+	} else if err = atomicwriter.WriteFile(n.settings.path(kubeconfigFile), text, 0o600); err != nil &&
+		n.settings.has(kubeconfigFile) {
 		n.log.Warn("the kubeconfig is not renewed", "error", err) // a full disk must not keep a server from starting
 		return nil
 	}

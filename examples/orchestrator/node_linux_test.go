@@ -7,7 +7,8 @@ import (
 )
 
 func curlSecrets(token string) string {
-	return "curl -qksS -H 'Content-Type: application/json' -H 'Authorization: Bearer " + token + "' https://127.0.0.1:6443/api/v1/namespaces/default/secrets"
+	return "curl -qksS -H 'Content-Type: application/json' -H 'Authorization: Bearer " + token +
+		"' https://127.0.0.1:6443/api/v1/namespaces/default/secrets"
 }
 
 const postSecret = ` -f -d '{"apiVersion": "v1", "kind": "Secret", "metadata": {"generateName": "a"}, "data": {"a": "c2F2ZWQh"}}'`

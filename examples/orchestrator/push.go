@@ -14,7 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
 )
 
-// stagedImage is an image's name on its way into the registry. It stays until the next push, so pods here need not unpack it again.
+// stagedImage is an image's name on its way into the registry. It stays until the next push, so pods here need not
+// unpack it again.
 const stagedImage = "orchestrator.invalid/push:staged"
 
 func sendImage(ctx context.Context, c *call) error {

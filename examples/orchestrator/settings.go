@@ -81,7 +81,8 @@ func loadSettings(file, dir string) (*settings, error) {
 		return nil, fmt.Errorf("%s: %w", cmp.Or(file, defaultConfigFile), err)
 	}
 	host, _ := os.Hostname() // without one, the node asks for a name
-	s.Name, s.Token = cmp.Or(s.Name, strings.ToLower(host)), strings.TrimSpace(cmp.Or(os.Getenv(tokenVariable), s.Token))
+	s.Name, s.Token = cmp.Or(s.Name,
+		strings.ToLower(host)), strings.TrimSpace(cmp.Or(os.Getenv(tokenVariable), s.Token))
 	s.Listen, s.API.Listen = cmp.Or(s.Listen, ":"+nodePort), cmp.Or(s.API.Listen, ":6443")
 	if s.Network.Namespaces == nil {
 		s.Network.Namespaces = []string{"*"}
@@ -103,11 +104,22 @@ func (s *settings) decode(text []byte) error {
 // clusterConfig lacks Join, Token, Addons and Logger.
 func (s *settings) clusterConfig() (cfg cluster.Config, err error) {
 	cfg = cluster.Config{
-		Name: s.Name, Dir: s.Dir, Cluster: clusterName, Listen: s.Listen, Advertise: netip.AddrPortFrom(s.Advertise, 0), Labels: s.Labels, Waive: s.Waive,
+		Name:      s.Name,
+		Dir:       s.Dir,
+		Cluster:   clusterName,
+		Listen:    s.Listen,
+		Advertise: netip.AddrPortFrom(s.Advertise, 0),
+		Labels:    s.Labels,
+		Waive:     s.Waive,
 		PodNetwork: cluster.PodNetwork{
-			Mode: cluster.Namespaces, Masquerade: true, Pods: s.Network.Pods, Services: s.Network.Services, VXLAN: state.VXLAN{Mode: s.Network.VXLAN},
+			Mode:       cluster.Namespaces,
+			Masquerade: true,
+			Pods:       s.Network.Pods,
+			Services:   s.Network.Services,
+			VXLAN:      state.VXLAN{Mode: s.Network.VXLAN},
 		},
-		Probe: func(context.Context, cluster.Running) error { return nil }, // as in Kubernetes, a pod without a probe is ready once it runs
+		// As in Kubernetes, a pod without a probe is ready once it runs.
+		Probe: func(context.Context, cluster.Running) error { return nil },
 		Tune: func(p *cluster.Parts) {
 			p.Worker.Namespaces, p.Scheduler.Scheduler.Score = s.Network.Namespaces, scoreByUse
 		},

@@ -15,7 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/box"
 )
 
-var long = flag.Bool("long", false, "also run the demo, the tutorial and the restore of several machines; they need kubectl")
+var long = flag.Bool("long", false,
+	"also run the demo, the tutorial and the restore of several machines; they need kubectl")
 
 func skipUnlessLong(t *testing.T) {
 	if !*long {

@@ -15,11 +15,13 @@ type tutorialStep struct {
 
 func readTutorial() (steps []*tutorialStep) {
 	prompt := regexp.MustCompile(`^m([1-3])# (.*)`)
-	for _, block := range regexp.MustCompile("(?s)```console\n(.*?)\n```").FindAllStringSubmatch(readText("../../docs/tutorial.md"), -1) {
+	for _, block := range regexp.MustCompile("(?s)```console\n(.*?)\n```").
+		FindAllStringSubmatch(readText("../../docs/tutorial.md"), -1) {
 		for line := range strings.SplitSeq(block[1], "\n") {
 			if typed := prompt.FindStringSubmatch(line); typed != nil {
 				steps = append(steps, &tutorialStep{machine: int(typed[1][0] - '1'), command: typed[2]})
-			} else if last := steps[len(steps)-1]; strings.Contains(last.command, "<<'EOF'") && !strings.HasSuffix(last.command, "\nEOF") {
+			} else if last := steps[len(steps)-1]; strings.Contains(last.command, "<<'EOF'") &&
+				!strings.HasSuffix(last.command, "\nEOF") {
 				last.command += "\n" + line
 			} else {
 				last.output += line + "\n"
@@ -61,7 +63,8 @@ func TestTutorial(t *testing.T) {
 		before := m.succeeds(listProcesses, "")
 		m.stop()
 		m.start("orchestrator up")
-		m.succeeds("curl -fsS --retry 5 --retry-all-errors -H 'Host: hello.example.com' http://"+m.Addr.String(), "hello from version 1")
+		m.succeeds("curl -fsS --retry 5 --retry-all-errors -H 'Host: hello.example.com' http://"+m.Addr.String(),
+			"hello from version 1")
 		m.succeeds(listProcesses, before)
 	}
 }

@@ -30,9 +30,10 @@ func TestMain(m *testing.M) {
 	case "node":
 		main()
 	case "app":
-		go http.ListenAndServe(net.JoinHostPort(os.Getenv("POD_IP"), os.Getenv("PORT")), http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			fmt.Fprint(w, os.Args[1], " ", os.Getenv("NODE_NAME"), " ", os.Getpid())
-		}))
+		go http.ListenAndServe(net.JoinHostPort(os.Getenv("POD_IP"), os.Getenv("PORT")),
+			http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				fmt.Fprint(w, os.Args[1], " ", os.Getenv("NODE_NAME"), " ", os.Getpid())
+			}))
 		terminated := make(chan os.Signal, 1)
 		signal.Notify(terminated, syscall.SIGTERM)
 		select {
@@ -74,7 +75,11 @@ type machine struct {
 }
 
 func newMachine(t *testing.T, name string) *machine {
-	return &machine{name: name, addr: fmt.Sprintf("127.%d.%d.%d", 248+rand.N(7), rand.N(256), 1+rand.N(254)), dir: t.TempDir()}
+	return &machine{
+		name: name,
+		addr: fmt.Sprintf("127.%d.%d.%d", 248+rand.N(7), rand.N(256), 1+rand.N(254)),
+		dir:  t.TempDir(),
+	}
 }
 
 func (m *machine) appURL(name string) string { return "http://" + m.addr + ":8000/apps/" + name }
@@ -82,13 +87,17 @@ func (m *machine) appURL(name string) string { return "http://" + m.addr + ":800
 // start returns when the node has joined.
 func (m *machine) start(t *testing.T, args ...string) {
 	program, _ := os.Executable()
-	cmd := exec.Command(program, append(args, "-name", m.name, "-dir", m.dir, "-listen", m.addr+":7000", "-api", m.addr+":8000")...)
+	cmd := exec.Command(program,
+		append(args, "-name", m.name, "-dir", m.dir, "-listen", m.addr+":7000", "-api", m.addr+":8000")...)
 	m.cmd, cmd.Env, cmd.Stderr = cmd, append(os.Environ(), "AS=node", "TOKEN="+m.token), t.Output()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
-	eventually(t, m.name+" answers", func() bool { status, _ := request("GET", m.appURL("web"), ""); return status == http.StatusOK })
+	eventually(t, m.name+" answers", func() bool {
+		status, _ := request("GET", m.appURL("web"), "")
+		return status == http.StatusOK
+	})
 }
 
 func TestRollOutAndRestart(t *testing.T) {
@@ -96,7 +105,8 @@ func TestRollOutAndRestart(t *testing.T) {
 	n1, n2 := newMachine(t, "n1"), newMachine(t, "n2")
 	n1.token = "new"
 	n1.start(t)
-	if status, answer := request("POST", "http://"+n1.addr+":8000/tokens", ""); json.Unmarshal([]byte(answer), &n2.token) != nil {
+	status, answer := request("POST", "http://"+n1.addr+":8000/tokens", "")
+	if json.Unmarshal([]byte(answer), &n2.token) != nil {
 		t.Fatal(status, answer)
 	}
 	n2.start(t, "-join", n1.addr+":7000")
@@ -104,7 +114,8 @@ func TestRollOutAndRestart(t *testing.T) {
 		t.Helper()
 		// One copy per node, so that the rollout waits for both.
 		app := `{"replicas": 2, "maxUnavailable": 1, "pod": {"command": [%q, %q], "env": {"AS": "app"}, "hostPorts": [{"port": 1}]}}`
-		if status, answer := request("PUT", through.appURL("web"), fmt.Sprintf(app, program, version)); json.Unmarshal([]byte(answer), &url) != nil {
+		status, answer := request("PUT", through.appURL("web"), fmt.Sprintf(app, program, version))
+		if json.Unmarshal([]byte(answer), &url) != nil {
 			t.Fatal(status, answer)
 		}
 		return url
@@ -138,7 +149,11 @@ func TestRollOutAndRestart(t *testing.T) {
 		t.Errorf("after a node's restart %v answer; before, %v", after, before)
 	}
 
-	for body, want := range map[string]string{`{"replica": 1}`: "unknown field", `{"replicas": -1}`: "replicas", ``: "EOF"} {
+	for body, want := range map[string]string{
+		`{"replica": 1}`:   "unknown field",
+		`{"replicas": -1}`: "replicas",
+		``:                 "EOF",
+	} {
 		if status, answer := request("PUT", n1.appURL("bad"), body); status < 400 || !strings.Contains(answer, want) {
 			t.Errorf("%q is answered with %d, %q", body, status, answer)
 		}
@@ -168,6 +183,7 @@ func TestLength(t *testing.T) {
 	}
 	whole, a, b := files.File(file.Pos()).LineCount(), wiring["serve"], wiring["deploy"]
 	if whole >= 100 || a == 0 || b == 0 || a+b > 40 {
-		t.Errorf("it has %d lines, of which serve has %d and deploy %d; want under 100, and 40 for those two", whole, a, b)
+		t.Errorf("it has %d lines, of which serve has %d and deploy %d; want under 100, and 40 for those two",
+			whole, a, b)
 	}
 }

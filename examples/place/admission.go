@@ -39,7 +39,10 @@ type (
 const labelPodGroup = "scheduling.x-k8s.io/pod-group"
 
 func systemPriorityClasses() map[string]priorityClass {
-	return map[string]priorityClass{"system-cluster-critical": {Value: 2_000_000_000}, "system-node-critical": {Value: 2_000_001_000}}
+	return map[string]priorityClass{
+		"system-cluster-critical": {Value: 2_000_000_000},
+		"system-node-critical":    {Value: 2_000_001_000},
+	}
 }
 
 // addPriorityClass lets the lowest of several global defaults count, as Kubernetes does.

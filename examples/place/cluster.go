@@ -43,8 +43,8 @@ func (m objectMeta) namespaceOrDefault() string { return cmp.Or(m.Namespace, "de
 
 func (m objectMeta) namespacedName() string { return m.namespaceOrDefault() + "/" + m.Name }
 
-// ignoredConstraints returns the pod's unread fields, its claims if the manifests contain no claim, and the scheduler that
-// would place it instead.
+// ignoredConstraints returns the pod's unread fields, its claims if the manifests contain no claim, and the scheduler
+// that would place it instead.
 func (c *cluster) ignoredConstraints(p *scheduler.Pod) []string {
 	l := slices.Clone(p.Unread)
 	for _, claim := range p.Claims {
@@ -59,7 +59,9 @@ func (c *cluster) ignoredConstraints(p *scheduler.Pod) []string {
 }
 
 // runOnCluster runs a command on the manifests. It fails after the command if some input was left out.
-func runOnCluster(command func(*cluster, options, io.Writer) (int, error), opt options, stdin io.Reader, stdout, stderr io.Writer) (int, error) {
+func runOnCluster(
+	command func(*cluster, options, io.Writer) (int, error), opt options, stdin io.Reader, stdout, stderr io.Writer,
+) (int, error) {
 	c, err := loadCluster(opt.paths, stdin, stderr)
 	if err != nil {
 		return exitFailed, err
@@ -81,8 +83,15 @@ func loadCluster(paths []string, stdin io.Reader, stderr io.Writer) (*cluster, e
 	if err != nil {
 		return nil, err
 	}
-	c := &cluster{state: state, stderr: stderr, positions: map[string]int{}, attachLimits: map[string]scheduler.Resources{},
-		priorityClasses: systemPriorityClasses(), labeledGangs: map[string]bool{}, unused: map[string]int{}}
+	c := &cluster{
+		state:           state,
+		stderr:          stderr,
+		positions:       map[string]int{},
+		attachLimits:    map[string]scheduler.Resources{},
+		priorityClasses: systemPriorityClasses(),
+		labeledGangs:    map[string]bool{},
+		unused:          map[string]int{},
+	}
 	var others, pods []manifests.Object // pods come last, because they refer to the others
 	for obj, err := range manifests.All(stdin, paths...) {
 		switch {
@@ -200,7 +209,8 @@ func (c *cluster) reportRejection(err error) {
 
 func (c *cluster) warnOfIgnoredFields(object string, fields []string) {
 	if len(fields) > 0 {
-		fmt.Fprintf(c.stderr, "place: %s: ignored: %s\n", object, strings.Join(slices.Sorted(slices.Values(fields)), ", "))
+		fmt.Fprintf(c.stderr, "place: %s: ignored: %s\n",
+			object, strings.Join(slices.Sorted(slices.Values(fields)), ", "))
 	}
 }
 

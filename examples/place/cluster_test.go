@@ -23,10 +23,13 @@ func TestEveryObjectIsUsedOrNamed(t *testing.T) {
 		return yamlObject("v1", "Pod", name, yamlPodSpec(cpu, more))
 	}
 	app := func(kind, name, more string) string {
-		return yamlObject("apps/v1", kind, name, "spec: {selector: {matchLabels: {a: b}}, template: {metadata: {labels: {a: b}}, "+yamlPodSpec(1, "")+"}, "+more+"}")
+		return yamlObject("apps/v1", kind, name,
+			"spec: {selector: {matchLabels: {a: b}}, template: {metadata: {labels: {a: b}}, "+yamlPodSpec(1, "")+"}, "+
+				more+"}")
 	}
 	job := func(name, status string) string {
-		return yamlObject("batch/v1", "Job", name, "spec: {parallelism: 3, completions: 5, template: {"+yamlPodSpec(1, "")+"}}, status: {"+status+"}")
+		return yamlObject("batch/v1", "Job", name,
+			"spec: {parallelism: 3, completions: 5, template: {"+yamlPodSpec(1, "")+"}}, status: {"+status+"}")
 	}
 	class := func(more string) string {
 		return yamlObject("scheduling.k8s.io/v1", "PriorityClass", "high", "value: 9, "+more)
@@ -42,8 +45,13 @@ func TestEveryObjectIsUsedOrNamed(t *testing.T) {
 		"invalid, bound":   {pod("a", 4, "nodeName: n1, later: 1") + pod("b", 4, ""), "", "ignored: spec.later", exitPending},
 		"invalid, pending": {pod("a", -1, "") + pod("b", 4, ""), "b", "must not be negative", exitFailed},
 		"invalid node":     {yamlObject("v1", "Node", "n2", "status: {later: 1, allocatable: {cpu: 8}}") + pod("a", 8, ""), "a", "Node n2: ignored: status.later", exitOK},
-		"quota": {pod("a", 2, "") + pod("b", 1, "") + yamlObject("v1", "ResourceQuota", "q", "spec: {hard: {requests.cpu: 1, limits.cpu: 9}}"),
-			"b", "ignored: spec.hard[limits.cpu]", exitPending},
+		"quota": {
+			pod("a", 2, "") + pod("b", 1, "") +
+				yamlObject("v1", "ResourceQuota", "q", "spec: {hard: {requests.cpu: 1, limits.cpu: 9}}"),
+			"b",
+			"ignored: spec.hard[limits.cpu]",
+			exitPending,
+		},
 		"scoped quota":    {pod("a", 2, "") + yamlObject("v1", "ResourceQuota", "q", "spec: {hard: {pods: 0}, scopes: [BestEffort]}"), "a", "it has scopes", exitOK},
 		"class":           {pod("a", 4, "") + pod("b", 4, "priorityClassName: high") + class(""), "b", "placed\n", exitPending},
 		"default class":   {pod("a", 4, "priority: 0") + pod("b", 4, "") + class("globalDefault: true"), "b", "", exitPending},
@@ -65,7 +73,8 @@ func TestEveryObjectIsUsedOrNamed(t *testing.T) {
 		"repeated":        {pod("a", 9, "") + pod("a", 1, ""), "a", "Pod default/a is repeated", exitOK},
 		"other kinds":     {yamlObject("batch/v1", "CronJob", "c", "") + yamlObject("longhorn.io/v1", "Node", "n1", ""), "", "not used: 1 CronJob.batch, 1 Node.longhorn.io", exitOK},
 	} {
-		status, out, errs := runPlace(t, yamlObject("v1", "Node", "n1", "status: {allocatable: {cpu: 4}}")+c.input, "explain")
+		status, out, errs := runPlace(t, yamlObject("v1", "Node", "n1", "status: {allocatable: {cpu: 4}}")+c.input,
+			"explain")
 		var placed []string
 		for line := range strings.Lines(out) {
 			if strings.Contains(line, " placed") {
@@ -79,9 +88,13 @@ func TestEveryObjectIsUsedOrNamed(t *testing.T) {
 }
 
 func TestQuotaIsGivenAsTheReason(t *testing.T) {
-	input := yamlObject("v1", "Node", "n1", "") + yamlObject("v1", "Pod", "a", yamlPodSpec(0, "")) + yamlObject("v1", "ResourceQuota", "q", "spec: {hard: {pods: 0}}")
-	for _, args := range []string{"feasible", "feasible -o text", "explain -pod default/a", "explain -pod default/a -o json"} {
-		if status, out, errs := runPlace(t, input, strings.Fields(args)...); status != exitPending || !strings.Contains(out, "quota") {
+	input := yamlObject("v1", "Node", "n1", "") + yamlObject("v1", "Pod", "a", yamlPodSpec(0, "")) +
+		yamlObject("v1", "ResourceQuota", "q", "spec: {hard: {pods: 0}}")
+	for _, args := range []string{
+		"feasible", "feasible -o text", "explain -pod default/a", "explain -pod default/a -o json",
+	} {
+		status, out, errs := runPlace(t, input, strings.Fields(args)...)
+		if status != exitPending || !strings.Contains(out, "quota") {
 			t.Errorf("%s: status %d, %s%s", args, status, out, errs)
 		}
 	}
@@ -96,7 +109,8 @@ func TestExplainIsLinearInPods(t *testing.T) {
 			fmt.Fprintf(&input, `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p%040d"}}`, i)
 		}
 		return testing.AllocsPerRun(1, func() {
-			if status := run(t.Context(), []string{"explain"}, strings.NewReader(input.String()), io.Discard, io.Discard); status != exitOK {
+			status := run(t.Context(), []string{"explain"}, strings.NewReader(input.String()), io.Discard, io.Discard)
+			if status != exitOK {
 				t.Errorf("status %d", status)
 			}
 		})
@@ -110,7 +124,10 @@ func TestExplainIsLinearInPods(t *testing.T) {
 func TestWorkloadIsMatchedAgainstFewPods(t *testing.T) {
 	var pods []scheduler.Pod
 	for i := range 100 {
-		pods = append(pods, scheduler.Pod{Namespace: fmt.Sprint(i % 2), Labels: clusterparts.Labels{"all": "", "app": fmt.Sprint(i / 10)}})
+		pods = append(pods, scheduler.Pod{
+			Namespace: fmt.Sprint(i % 2),
+			Labels:    clusterparts.Labels{"all": "", "app": fmt.Sprint(i / 10)},
+		})
 	}
 	index := indexActivePods(pods)
 	for text, want := range map[string]int{"all=,app=3": 5, "app=none": 0, "app!=3": 50, "app in (1,2)": 50} {

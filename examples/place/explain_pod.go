@@ -28,7 +28,8 @@ func (c *cluster) runExplainPod(opt options, stdout io.Writer) (int, error) {
 	if !ok {
 		return exitUsage, fmt.Errorf("%q is not a pod in the manifests", opt.pod)
 	}
-	e, code := podExplanation{podResult: podResult{Pod: opt.pod, Node: p.Node, Unread: c.ignoredConstraints(&p)}}, exitOK
+	e := podExplanation{podResult: podResult{Pod: opt.pod, Node: p.Node, Unread: c.ignoredConstraints(&p)}}
+	code := exitOK
 	switch {
 	case len(p.Gates) > 0:
 		e.Why, code = "has scheduling gates: it is not placed yet", exitPending
@@ -48,7 +49,8 @@ func (c *cluster) runExplainPod(opt options, stdout io.Writer) (int, error) {
 	return code, e.printVerdicts(stdout)
 }
 
-// judgeNodes places the pods that come before a pending one, or all others if it stays pending, and then runs its filters.
+// judgeNodes places the pods that come before a pending one, or all others if it stays pending, and then runs its
+// filters.
 func (c *cluster) judgeNodes(ref scheduler.PodRef, e *podExplanation) error {
 	plan := c.state.Plan(nil, scheduler.PlanOptions{})
 	if i := slices.IndexFunc(plan.Bind, func(b scheduler.Placement) bool { return b.Pod == ref }); i >= 0 {

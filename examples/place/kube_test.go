@@ -93,11 +93,14 @@ func TestAsKube(t *testing.T) {
 			}
 			for _, n := range c.nodes {
 				nodes++
-				if slices.ContainsFunc(c.pods, func(o scheduler.Pod) bool { return o.Nominated == n.Name && isKnownDifference(p, &o) }) {
+				if slices.ContainsFunc(c.pods, func(o scheduler.Pod) bool {
+					return o.Nominated == n.Name && isKnownDifference(p, &o)
+				}) {
 					continue
 				}
 				if got.Refused[n.Name].Plugin != want.Refused[n.Name] {
-					fail("%s on %s: refused by %q, %q at kube-scheduler", want.Pod, n.Name, got.Refused[n.Name], want.Refused[n.Name])
+					fail("%s on %s: refused by %q, %q at kube-scheduler",
+						want.Pod, n.Name, got.Refused[n.Name], want.Refused[n.Name])
 				}
 			}
 			if got.Preempts == nil {
@@ -108,12 +111,14 @@ func TestAsKube(t *testing.T) {
 			// those on the nominated node, whether or not that frees enough.
 			victims := slices.Concat(slices.Collect(maps.Values(want.Victims))...)
 			if slices.ContainsFunc(c.pods, func(o scheduler.Pod) bool {
-				return o.Terminating && (slices.Contains(victims, o.Key()) || o.Node == p.Nominated) || isKnownDifference(p, &o)
+				return o.Terminating && (slices.Contains(victims, o.Key()) || o.Node == p.Nominated) ||
+					isKnownDifference(p, &o)
 			}) || hasEmptySelector(p.Spread) {
 				continue
 			}
 			if got.Preempts.Node != want.Preempts || !slices.Equal(got.Preempts.Victims, want.Victims[want.Preempts]) {
-				fail("%s preempts %v, at kube-scheduler on %q of %v", want.Pod, *got.Preempts, want.Preempts, want.Victims)
+				fail("%s preempts %v, at kube-scheduler on %q of %v",
+					want.Pod, *got.Preempts, want.Preempts, want.Victims)
 			}
 			if want.Preempts != "" {
 				preempts++
@@ -133,7 +138,8 @@ func TestAsKube(t *testing.T) {
 // isKnownDifference reports whether kube-scheduler treats the nominated pod o differently when it schedules p. See the
 // differences in scheduler/DESIGN.md: anti-affinity, spreads with an empty selector, and shared volumes.
 func isKnownDifference(p, o *scheduler.Pod) bool {
-	return o.Nominated != "" && (len(o.PodAntiAffinity) > 0 && len(p.PodAffinity)+len(p.PodAntiAffinity) == 0 || hasEmptySelector(p.Spread) || len(o.Claims)*len(p.Claims) > 0)
+	return o.Nominated != "" && (len(o.PodAntiAffinity) > 0 && len(p.PodAffinity)+len(p.PodAntiAffinity) == 0 ||
+		hasEmptySelector(p.Spread) || len(o.Claims)*len(p.Claims) > 0)
 }
 
 func hasEmptySelector(l []scheduler.Spread) bool {

@@ -49,7 +49,8 @@ func TestExplain(t *testing.T) {
 		"n2 500m of 2 512Mi of 4Gi 1 of 110",
 		"n3 6 of 8 8Gi of 16Gi 1 of 110",
 	}
-	if status, out, errs := runPlace(t, "", "explain", "testdata"); status != exitPending || !slices.Equal(normalizedLines(out), want) || errs != "" {
+	if status, out, errs := runPlace(t, "", "explain", "testdata"); status != exitPending ||
+		!slices.Equal(normalizedLines(out), want) || errs != "" {
 		t.Errorf("status %d, %s%s", status, out, errs)
 	}
 	status, out, _ := runPlace(t, "", "explain", "-json", "testdata/shop.yaml")
@@ -63,7 +64,8 @@ func TestExplain(t *testing.T) {
 			placed[a.Pod] = a.Node
 		}
 	}
-	if status != exitPending || len(placed) != 2 || placed["shop/web-0"] != "n2" || placed["shop/db-0"] != "n3" || strings.Count(out, "\n") != 5 {
+	if status != exitPending || len(placed) != 2 || placed["shop/web-0"] != "n2" || placed["shop/db-0"] != "n3" ||
+		strings.Count(out, "\n") != 5 {
 		t.Errorf("-json: status %d, %s", status, out)
 	}
 }
@@ -85,7 +87,8 @@ func TestExplainPod(t *testing.T) {
 		{"shop/none", exitUsage, nil},
 	} {
 		status, out, errs := runPlace(t, "", "explain", "-pod", c.pod, "testdata")
-		if status != c.status || !slices.Equal(normalizedLines(out), c.want) || (errs != "") != (c.status == exitUsage) {
+		if status != c.status || !slices.Equal(normalizedLines(out), c.want) ||
+			(errs != "") != (c.status == exitUsage) {
 			t.Errorf("%s: status %d, %s%s", c.pod, status, out, errs)
 		}
 	}
@@ -115,10 +118,14 @@ func TestFeasible(t *testing.T) {
 }
 
 func TestReplay(t *testing.T) {
-	trace := []string{"replay", "-nodes", "testdata/nodes.csv", "-pods", "testdata/pods.csv", "-seeds", "2", "-policy", "BestFit,Packing"}
+	trace := []string{
+		"replay", "-nodes", "testdata/nodes.csv", "-pods", "testdata/pods.csv", "-seeds", "2", "-policy",
+		"BestFit,Packing",
+	}
 	status, out, errs := runPlace(t, "", trace...)
 	lines := normalizedLines(out)
-	if status != exitOK || errs != "" || len(lines) != 4 || lines[0] != "3 nodes with 12 nvidia.com/gpu, 51 pods" || lines[1] != "percent given when asked for 80 90 100 110 120 130 a run" {
+	if status != exitOK || errs != "" || len(lines) != 4 || lines[0] != "3 nodes with 12 nvidia.com/gpu, 51 pods" ||
+		lines[1] != "percent given when asked for 80 90 100 110 120 130 a run" {
 		t.Fatalf("status %d, %s%s", status, out, errs)
 	}
 	for i, name := range []string{"BestFit", "Packing"} {
@@ -148,7 +155,8 @@ func TestReplay(t *testing.T) {
 	if status, _, errs := runPlace(t, "", append(trace, "-plot", picture)...); status != exitOK || errs != "" {
 		t.Errorf("-plot: %d, %s", status, errs)
 	}
-	if svg, err := os.ReadFile(picture); err != nil || xml.Unmarshal(svg, new(struct{})) != nil || !strings.Contains(string(svg), "Packing") {
+	svg, err := os.ReadFile(picture)
+	if err != nil || xml.Unmarshal(svg, new(struct{})) != nil || !strings.Contains(string(svg), "Packing") {
 		t.Errorf("-plot: %v, %s", err, svg)
 	}
 	if status, _, _ := runPlace(t, "", append(trace, "-policy", "Random")...); status != exitFailed {
@@ -172,14 +180,18 @@ e,1000,1,2,1000,,,,117,500,
 	if err := z.Close(); err != nil {
 		t.Fatal(err)
 	}
-	for name, text := range map[string]string{nodes: "sn,cpu_milli,memory_mib,gpu,model\nn1,8000,1000,1,V1\n", pods: packed.String()} {
+	for name, text := range map[string]string{
+		nodes: "sn,cpu_milli,memory_mib,gpu,model\nn1,8000,1000,1,V1\n",
+		pods:  packed.String(),
+	} {
 		if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 	// b waits for a, 90 s, and then runs 30 s; c waits for b, 115 s; d finds no such model, e no such node.
 	const want = "at most 100.0 % of nvidia.com/gpu held at once; 2 pods waited, half of them more than 1m55s, one 1m55s; 2 never found room"
-	if status, out, errs := runPlace(t, "", "replay", "-clock", "-nodes", nodes, "-pods", pods); status != exitOK || len(normalizedLines(out)) != 3 || normalizedLines(out)[1] != want {
+	status, out, errs := runPlace(t, "", "replay", "-clock", "-nodes", nodes, "-pods", pods)
+	if status != exitOK || len(normalizedLines(out)) != 3 || normalizedLines(out)[1] != want {
 		t.Errorf("status %d, %s%s", status, out, errs)
 	}
 }
@@ -190,9 +202,11 @@ func TestReplayTraces(t *testing.T) {
 	if dir == "" {
 		t.Skip("CLUSTERPARTS_TRACES names no folder with them")
 	}
-	fgd := map[string]float64{"default": 95.39, "gpushare40": 94.15, "multigpu20": 95.65} // published figures at 130 % demand
+	// Published figures at 130 % demand.
+	fgd := map[string]float64{"default": 95.39, "gpushare40": 94.15, "multigpu20": 95.65}
 	for list, least := range fgd {
-		status, out, errs := runPlace(t, "", "replay", "-seeds", "2", "-nodes", filepath.Join(dir, "openb_node_list_gpu_node.csv.gz"), "-pods", filepath.Join(dir, "openb_pod_list_"+list+".csv.gz"))
+		status, out, errs := runPlace(t, "", "replay", "-seeds", "2", "-nodes", filepath.Join(dir,
+			"openb_node_list_gpu_node.csv.gz"), "-pods", filepath.Join(dir, "openb_pod_list_"+list+".csv.gz"))
 		t.Log(out)
 		lines := normalizedLines(out)
 		if status != exitOK || len(lines) < 4 {
@@ -234,7 +248,9 @@ func TestCommandLine(t *testing.T) {
 func TestInvalidInput(t *testing.T) {
 	const halfBad = "apiVersion: v1\nkind: Pod\nmetadata: {name: bad, namespace: shop}\nspec: {continers: []}\n---\napiVersion: v1\nkind: Node\nmetadata: {name: n1}\n" +
 		"---\napiVersion: v1\nkind: Pod\nmetadata: {name: good, namespace: shop}\nspec: {containers: [{name: c, image: c}]}\n"
-	if status, out, errs := runPlace(t, halfBad, "explain"); status != exitFailed || !strings.Contains(out, "shop/good") || !strings.Contains(errs, "stdin:1: ") || !strings.Contains(errs, "continers") {
+	status, out, errs := runPlace(t, halfBad, "explain")
+	if status != exitFailed || !strings.Contains(out, "shop/good") || !strings.Contains(errs, "stdin:1: ") ||
+		!strings.Contains(errs, "continers") {
 		t.Errorf("a bad object beside good ones: status %d, %q, %q", status, out, errs)
 	}
 	dir := t.TempDir()
@@ -265,7 +281,8 @@ func TestInvalidInput(t *testing.T) {
 		{"replay -pods testdata/pods.csv -nodes " + none, exitFailed, "neither gpu nor cpu"},
 		{"replay -pods " + idle + " -nodes " + one, exitFailed, "no pod asks for cpu"},
 	} {
-		if status, _, errs := runPlace(t, "", strings.Fields(c.args)...); status != c.status || !strings.Contains(errs, c.says) {
+		status, _, errs := runPlace(t, "", strings.Fields(c.args)...)
+		if status != c.status || !strings.Contains(errs, c.says) {
 			t.Errorf("place %s: status %d, %q; want %d, %q", c.args, status, errs, c.status, c.says)
 		}
 	}
@@ -274,7 +291,8 @@ func TestInvalidInput(t *testing.T) {
 	for _, clock := range []string{"-clock=false", "-clock"} {
 		var out, errs bytes.Buffer
 		args := []string{"replay", clock, "-nodes", "testdata/nodes.csv", "-pods", "testdata/pods.csv"}
-		if status := run(ctx, args, nil, &out, &errs); status != exitFailed || !strings.Contains(errs.String(), "canceled") {
+		status := run(ctx, args, nil, &out, &errs)
+		if status != exitFailed || !strings.Contains(errs.String(), "canceled") {
 			t.Errorf("interrupted, %s: status %d, %s%s", clock, status, &out, &errs)
 		}
 	}

@@ -21,8 +21,9 @@ var (
 		`|([1-9]\d{0,2}(?:[\p{Zs}'’]\d{3})+)(?:[.,]0+)?)$`)
 )
 
-// parseWholeNumber reads a cell of a table with the given field separator. "64.000" is an error, because it is 64 in some
-// locales and 64000 in others. So is "64,000", except between commas: locales with a decimal comma use another separator.
+// parseWholeNumber reads a cell of a table with the given field separator. "64.000" is an error, because it is 64 in
+// some locales and 64000 in others. So is "64,000", except between commas: locales with a decimal comma use another
+// separator.
 func parseWholeNumber(cell string, separator rune) (int64, error) {
 	if n, err := strconv.ParseUint(cell, 10, numberBits); err == nil {
 		return int64(n), nil

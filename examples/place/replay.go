@@ -18,8 +18,11 @@ import (
 
 // runReplay places the pods of a trace and prints how much was allocated.
 func runReplay(ctx context.Context, opt options, stdout, stderr io.Writer) (int, error) {
-	if opt.nodes == "" || opt.pods == "" || !(opt.asked > 0 && opt.asked <= 100) || opt.seeds < 1 || len(opt.paths) > 0 {
-		return exitUsage, errors.New("needs -nodes and -pods, -asked above 0 up to 100, -seeds above 0, and no arguments")
+	if opt.nodes == "" || opt.pods == "" || !(opt.asked > 0 && opt.asked <= 100) || opt.seeds < 1 ||
+		len(opt.paths) > 0 {
+		return exitUsage, errors.New(
+			"needs -nodes and -pods, -asked above 0 up to 100, -seeds above 0, and no arguments",
+		)
 	}
 	if opt.clock && opt.plot != "" {
 		return exitUsage, errors.New("-plot does not work with -clock")
@@ -32,7 +35,8 @@ func runReplay(ctx context.Context, opt options, stdout, stderr io.Writer) (int,
 		fmt.Fprintln(stderr, "place replay:", note)
 	}
 	if !opt.json {
-		fmt.Fprintf(stdout, "%d nodes with %s %s, %d pods\n", len(tr.nodes), scheduler.FormatQuantity("cpu", tr.total), tr.resource, len(tr.pods))
+		fmt.Fprintf(stdout, "%d nodes with %s %s, %d pods\n",
+			len(tr.nodes), scheduler.FormatQuantity("cpu", tr.total), tr.resource, len(tr.pods))
 	}
 	report := tr.reportCurves
 	if opt.clock {
@@ -80,7 +84,8 @@ func (tr *trace) reportCurves(ctx context.Context, opt options, stdout io.Writer
 	}
 	known := publishedCurves(opt.pods)
 	if opt.plot != "" {
-		if err := os.WriteFile(opt.plot, plotCurves(tr.resource, lines, known), 0o644); err != nil { //nolint:gosec // a picture for everybody
+		err := os.WriteFile(opt.plot, plotCurves(tr.resource, lines, known), 0o644)
+		if err != nil { //nolint:gosec // a picture for everybody
 			return err
 		}
 	}
@@ -104,8 +109,8 @@ func (tr *trace) newEmptyCluster(objective scheduler.Objective) (*scheduler.Stat
 	return state, nil
 }
 
-// arrivalOrder shuffles the trace's pods, and drops or repeats some until they request asked times the cluster's capacity.
-// Seed 0 keeps the order of the file.
+// arrivalOrder shuffles the trace's pods, and drops or repeats some until they request asked times the cluster's
+// capacity. Seed 0 keeps the order of the file.
 func (tr *trace) arrivalOrder(seed uint64, asked float64) ([]*tracePod, error) {
 	random := rand.New(rand.NewPCG(seed, 0))
 	var all []*tracePod
@@ -141,9 +146,11 @@ func (tr *trace) arrivalOrder(seed uint64, asked float64) ([]*tracePod, error) {
 	}
 }
 
-// fillCluster places the arriving pods and discards those that do not fit. Element i of the result is the amount allocated
-// when i percent of the capacity had been requested.
-func (tr *trace) fillCluster(ctx context.Context, objective scheduler.Objective, seed uint64, part float64) ([]int64, error) {
+// fillCluster places the arriving pods and discards those that do not fit. Element i of the result is the amount
+// allocated when i percent of the capacity had been requested.
+func (tr *trace) fillCluster(
+	ctx context.Context, objective scheduler.Objective, seed uint64, part float64,
+) ([]int64, error) {
 	state, err := tr.newEmptyCluster(objective)
 	if err != nil {
 		return nil, err
@@ -188,8 +195,8 @@ func placeOrDiscard(state *scheduler.State, p scheduler.Pod) (bool, error) {
 	return err == nil, err
 }
 
-// replayTimeline creates pods at the trace's times. An unschedulable pod waits in a scheduler.Queue. Once placed, it runs
-// for as long as it did in the trace.
+// replayTimeline creates pods at the trace's times. An unschedulable pod waits in a scheduler.Queue. Once placed, it
+// runs for as long as it did in the trace.
 func (tr *trace) replayTimeline(ctx context.Context, policy string) (*timelineResult, error) {
 	state, err := tr.newEmptyCluster(scheduler.Objective(policy))
 	if err != nil {

@@ -60,7 +60,8 @@ func (r *timelineResult) String() string {
 	if r.Waited > 0 {
 		text += fmt.Sprintf(", half of them more than %v, one %v", duration(r.MedianWait), duration(r.LongestWait))
 	}
-	return text + fmt.Sprintf("; %d never found room\n%d tries, %v each", r.Unplaced, r.Tries, duration(r.Seconds/float64(max(1, r.Tries))))
+	return text + fmt.Sprintf("; %d never found room\n%d tries, %v each",
+		r.Unplaced, r.Tries, duration(r.Seconds/float64(max(1, r.Tries))))
 }
 
 // published.csv has the results of Weng et al., Beware of Fragmentation, USENIX ATC 2023.
@@ -134,31 +135,42 @@ func plotCurves(of string, lines, known []allocationCurve) []byte {
 	y := func(g float64) float64 { return top + (100-g)/(100-low)*(height-top-50) }
 	colours := []string{"#0b6e4f", "#c1121f", "#1d4e89", "#e09f3e", "#7b2cbf", "#555555"}
 	var b bytes.Buffer
-	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" font-family="sans-serif" font-size="12">`+"\n", width, height)
+	fmt.Fprintf(
+		&b, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" font-family="sans-serif" font-size="12">`+"\n",
+		width, height,
+	)
 	fmt.Fprintf(&b, `<rect width="%d" height="%d" fill="white"/>`+"\n", width, height)
 	for g := math.Ceil(low/5) * 5; g <= 100; g += 5 {
-		fmt.Fprintf(&b, `<path d="M%d %.1fH%d" stroke="#ddd"/><text x="%d" y="%.1f" text-anchor="end">%.0f</text>`+"\n", left, y(g), width-20, left-6, y(g)+4, g)
+		fmt.Fprintf(&b, `<path d="M%d %.1fH%d" stroke="#ddd"/><text x="%d" y="%.1f" text-anchor="end">%.0f</text>`+"\n",
+			left, y(g), width-20, left-6, y(g)+4, g)
 	}
 	for p := math.Ceil(from/10) * 10; p <= last; p += 10 {
 		fmt.Fprintf(&b, `<text x="%.1f" y="%d" text-anchor="middle">%.0f</text>`+"\n", x(p), height-32, p)
 	}
-	fmt.Fprintf(&b, `<text x="%d" y="%d" text-anchor="middle">%% of %s asked for</text><text x="%d" y="%d">%% given</text>`+"\n", width/2, height-12, html.EscapeString(of), left, top-12)
+	fmt.Fprintf(
+		&b, `<text x="%d" y="%d" text-anchor="middle">%% of %s asked for</text><text x="%d" y="%d">%% given</text>`+
+			"\n", width/2, height-12, html.EscapeString(of), left, top-12,
+	)
 	for i, l := range lines {
 		fmt.Fprintf(&b, `<path fill="none" stroke-width="2" stroke="%s" d="`, colours[i%len(colours)])
 		for p, g := range l.allocated {
 			if float64(p) >= from && g >= low {
-				fmt.Fprintf(&b, "%s%.1f %.1f", map[bool]string{true: "M", false: "L"}[b.Bytes()[b.Len()-1] == '"'], x(float64(p)), y(g))
+				fmt.Fprintf(&b, "%s%.1f %.1f",
+					map[bool]string{true: "M", false: "L"}[b.Bytes()[b.Len()-1] == '"'], x(float64(p)), y(g))
 			}
 		}
-		fmt.Fprintf(&b, `"/><text x="%d" y="%d" fill="%s">%s</text>`+"\n", width-200, height-70-16*i, colours[i%len(colours)], html.EscapeString(l.name))
+		fmt.Fprintf(&b, `"/><text x="%d" y="%d" fill="%s">%s</text>`+"\n", width-200, height-70-16*i,
+			colours[i%len(colours)], html.EscapeString(l.name))
 	}
 	for i, l := range known {
 		for p, g := range l.allocated {
 			if !math.IsNaN(g) && float64(p) <= last {
-				fmt.Fprintf(&b, `<circle cx="%.1f" cy="%.1f" r="3" fill="%s"><title>%s: %.2f</title></circle>`+"\n", x(float64(p)), y(g), colours[(i+2)%len(colours)], html.EscapeString(l.name), g)
+				fmt.Fprintf(&b, `<circle cx="%.1f" cy="%.1f" r="3" fill="%s"><title>%s: %.2f</title></circle>`+"\n",
+					x(float64(p)), y(g), colours[(i+2)%len(colours)], html.EscapeString(l.name), g)
 			}
 		}
-		fmt.Fprintf(&b, `<text x="%d" y="%d" fill="%s">● %s</text>`+"\n", left+20, height-70-16*i, colours[(i+2)%len(colours)], html.EscapeString(l.name))
+		fmt.Fprintf(&b, `<text x="%d" y="%d" fill="%s">● %s</text>`+"\n", left+20, height-70-16*i,
+			colours[(i+2)%len(colours)], html.EscapeString(l.name))
 	}
 	b.WriteString("</svg>\n")
 	return b.Bytes()

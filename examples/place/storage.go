@@ -60,10 +60,19 @@ type (
 )
 
 // zoneLabels are the volume labels that a node must match.
-var zoneLabels = []string{"topology.kubernetes.io/zone", "topology.kubernetes.io/region", "failure-domain.beta.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/region"}
+var zoneLabels = []string{
+	"topology.kubernetes.io/zone", "topology.kubernetes.io/region", "failure-domain.beta.kubernetes.io/zone",
+	"failure-domain.beta.kubernetes.io/region",
+}
 
 func (c *cluster) addVolume(k persistentVolume) error {
-	v := scheduler.Volume{Name: k.Metadata.Name, Class: k.Spec.StorageClassName, Driver: k.Spec.CSI.Driver, Capacity: k.Spec.Capacity["storage"], Modes: k.Spec.AccessModes}
+	v := scheduler.Volume{
+		Name:     k.Metadata.Name,
+		Class:    k.Spec.StorageClassName,
+		Driver:   k.Spec.CSI.Driver,
+		Capacity: k.Spec.Capacity["storage"],
+		Modes:    k.Spec.AccessModes,
+	}
 	for _, t := range k.Spec.NodeAffinity.Required.NodeSelectorTerms {
 		v.Nodes = append(v.Nodes, scheduler.NodeTerm{Labels: t.MatchExpressions, Names: t.MatchFields})
 	}
@@ -80,8 +89,14 @@ func (c *cluster) addClaim(k persistentVolumeClaim) error {
 	if k.Spec.Selector != nil && k.Spec.VolumeName == "" {
 		c.warnOfIgnoredFields("PersistentVolumeClaim "+k.Metadata.namespacedName(), []string{"spec.selector"})
 	}
-	return c.state.SetClaim(scheduler.Claim{Namespace: k.Metadata.namespaceOrDefault(), Name: k.Metadata.Name, Class: k.Spec.StorageClassName,
-		Request: k.Spec.Resources.Requests["storage"], Modes: k.Spec.AccessModes, Volume: k.Spec.VolumeName})
+	return c.state.SetClaim(scheduler.Claim{
+		Namespace: k.Metadata.namespaceOrDefault(),
+		Name:      k.Metadata.Name,
+		Class:     k.Spec.StorageClassName,
+		Request:   k.Spec.Resources.Requests["storage"],
+		Modes:     k.Spec.AccessModes,
+		Volume:    k.Spec.VolumeName,
+	})
 }
 
 func (c *cluster) addStorageClass(k storageClass) error {
@@ -92,7 +107,11 @@ func (c *cluster) addStorageClass(k storageClass) error {
 	for _, t := range k.AllowedTopologies {
 		var term scheduler.NodeTerm
 		for _, r := range t.MatchLabelExpressions {
-			term.Labels = append(term.Labels, clusterparts.Requirement{Key: r.Key, Operator: clusterparts.OpIn, Values: r.Values})
+			term.Labels = append(term.Labels, clusterparts.Requirement{
+				Key:      r.Key,
+				Operator: clusterparts.OpIn,
+				Values:   r.Values,
+			})
 		}
 		sc.Nodes = append(sc.Nodes, term)
 	}

@@ -21,7 +21,9 @@ const maxTitleLines = 50
 
 var (
 	notAlphanumeric = regexp.MustCompile(`[^a-z0-9]+`)
-	totalLabel      = regexp.MustCompile(`(?i)^(grand |sub)?(totals?|totale|totaal|sum|summe|somme|suma|gesamt|ergebnis|итого|合计|总计|合計):?$`)
+	totalLabel      = regexp.MustCompile(
+		`(?i)^(grand |sub)?(totals?|totale|totaal|sum|summe|somme|suma|gesamt|ergebnis|итого|合计|总计|合計):?$`,
+	)
 )
 
 // tableSchema names the columns by which a header is recognized.
@@ -85,7 +87,8 @@ func parseTable(path string, text []byte, schema tableSchema) (*table, error) {
 	case len(bytes.TrimSpace(text)) == 0:
 		t.failAt(1, "the file is empty")
 	case !t.hasColumn(t.key):
-		t.failAt(max(t.headerLine, 1), "no column %q: want a header like %s,%s", t.key, t.key, strings.Join(t.amounts, ","))
+		t.failAt(max(t.headerLine, 1), "no column %q: want a header like %s,%s",
+			t.key, t.key, strings.Join(t.amounts, ","))
 	default:
 		t.noteMissingColumns(t.amounts...)
 		t.readRows(body)
@@ -117,7 +120,8 @@ func (t *table) noteMissingColumns(names ...string) {
 
 func newCSVReader(text []byte, separator rune) *csv.Reader {
 	r := csv.NewReader(bytes.NewReader(text))
-	r.Comma, r.FieldsPerRecord, r.TrimLeadingSpace = separator, -1, separator != '\t' // trimming tabs would drop empty cells
+	// Trimming tabs would drop empty cells.
+	r.Comma, r.FieldsPerRecord, r.TrimLeadingSpace = separator, -1, separator != '\t'
 	return r
 }
 
@@ -170,7 +174,8 @@ func (t *table) readRows(body []byte) {
 	}
 }
 
-// dropTotalRow removes a last row that is labeled as a total. Sums alone do not tell: one node can be as large as the others.
+// dropTotalRow removes a last row that is labeled as a total. Sums alone do not tell: one node can be as large as the
+// others.
 func (t *table) dropTotalRow() {
 	if len(t.rows) < 2 {
 		return
@@ -191,7 +196,8 @@ func (r tableRow) hasTotalLabel() bool {
 
 func (r tableRow) isSumOf(rows []tableRow) bool {
 	for _, column := range r.amounts {
-		rest, _ := parseWholeNumber(r.textCell(column), r.separator) // numberCell reports errors, in the order of the lines
+		// numberCell reports errors, in the order of the lines.
+		rest, _ := parseWholeNumber(r.textCell(column), r.separator)
 		for _, o := range rows {
 			n, _ := parseWholeNumber(o.textCell(column), r.separator)
 			rest -= n

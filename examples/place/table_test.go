@@ -28,7 +28,8 @@ func TestSpreadsheetTablesReadLikeCleanOnes(t *testing.T) {
 	if err != nil || want.total != 10_000 {
 		t.Fatal(want, err)
 	}
-	wide, _ := binary.Append(nil, binary.LittleEndian, utf16.Encode([]rune("\ufeff"+editedNodes(",", "\t", "\n", "\r\n"))))
+	wide, _ := binary.Append(nil, binary.LittleEndian,
+		utf16.Encode([]rune("\ufeff"+editedNodes(",", "\t", "\n", "\r\n"))))
 	for name, text := range map[string]string{
 		"semicolons":       "sep=;\n" + editedNodes(",", ";"),
 		"tabs in UTF-16":   string(wide),
@@ -79,7 +80,8 @@ func TestTableMessagesNameCauseAndLine(t *testing.T) {
 		},
 	} {
 		for want, text := range cases {
-			got, _, errs := runPlace(t, "", "replay", "-seeds", "1", "-policy", "BestFit", "-nodes", writeTable(t, text), "-pods", "testdata/pods.csv")
+			got, _, errs := runPlace(t, "", "replay", "-seeds", "1", "-policy", "BestFit",
+				"-nodes", writeTable(t, text), "-pods", "testdata/pods.csv")
 			if got != status || !strings.Contains(errs, "table.csv"+want) || strings.Count(errs, "\n") != 1 {
 				t.Errorf("status %d, %q; want %d, %q", got, errs, status, want)
 			}

@@ -84,8 +84,16 @@ func (tr *trace) addNodes(t *table) error {
 			t.failAt(r.line, "sn %q is also on line %d", key, line)
 		}
 		lines[key] = r.line
-		has := scheduler.Resources{"cpu": r.numberCell("cpu_milli"), "memory": r.numberCell("memory_mib") << 20, gpu: r.numberCell("gpu")}
-		tr.nodes = append(tr.nodes, scheduler.Node{Name: names.assignName(key, r.line), Labels: clusterparts.Labels{}, Allocatable: has})
+		has := scheduler.Resources{
+			"cpu":    r.numberCell("cpu_milli"),
+			"memory": r.numberCell("memory_mib") << 20,
+			gpu:      r.numberCell("gpu"),
+		}
+		tr.nodes = append(tr.nodes, scheduler.Node{
+			Name:        names.assignName(key, r.line),
+			Labels:      clusterparts.Labels{},
+			Allocatable: has,
+		})
 		tr.models, cpus, gpus = append(tr.models, r.textCell("model")), cpus+has["cpu"], gpus+has[gpu]
 	}
 	tr.resource, tr.total = gpu, 1000*gpus

@@ -13,9 +13,9 @@ import (
 // maxReplicas is the number of pods that a Kubernetes cluster is designed for.
 const maxReplicas = 150_000
 
-// workload is a Deployment, ReplicaSet, StatefulSet, DaemonSet or Job. It is not read by cluster/workload.FromManifest, which
-// refuses a workload for fields that do not affect placement, and drops what does: the status, the selector, the priority class
-// and ephemeral claims.
+// workload is a Deployment, ReplicaSet, StatefulSet, DaemonSet or Job. It is not read by cluster/workload.FromManifest,
+// which refuses a workload for fields that do not affect placement, and drops what does: the status, the selector, the
+// priority class and ephemeral claims.
 type workload struct {
 	kind, source string
 
@@ -80,7 +80,9 @@ func (w *workload) existingPods(active podIndex) []*scheduler.Pod {
 	if selector == nil && w.kind == "Job" { // the API server generates it
 		return active[namespacedLabel{namespace, "job-name", w.Metadata.Name}]
 	}
-	return slices.DeleteFunc(active.candidatesFor(namespace, selector), func(p *scheduler.Pod) bool { return !selector.Matches(p.Labels) })
+	return slices.DeleteFunc(active.candidatesFor(namespace, selector), func(p *scheduler.Pod) bool {
+		return !selector.Matches(p.Labels)
+	})
 }
 
 // podIndex lists pods under each of their labels, and under the empty label of their namespace.
@@ -166,7 +168,11 @@ func (c *cluster) addMissingPods(w *workload, existing []*scheduler.Pod) error {
 func (c *cluster) decodeTemplate(w *workload) (scheduler.Pod, error) {
 	t := &w.Spec.Template
 	data, err := json.Marshal(map[string]any{"spec": t.Spec,
-		"metadata": map[string]any{"namespace": w.Metadata.Namespace, "name": w.Metadata.Name, "labels": t.Metadata.Labels}})
+		"metadata": map[string]any{
+			"namespace": w.Metadata.Namespace,
+			"name":      w.Metadata.Name,
+			"labels":    t.Metadata.Labels,
+		}})
 	if err != nil {
 		return scheduler.Pod{}, err
 	}
@@ -197,7 +203,9 @@ func (c *cluster) missingDaemonPods(template scheduler.Pod, existing []*schedule
 	for _, p := range existing {
 		served[daemonNode(p)] = true
 	}
-	return slices.DeleteFunc(c.state.DaemonSetPods(template), func(p scheduler.Pod) bool { return served[daemonNode(&p)] })
+	return slices.DeleteFunc(c.state.DaemonSetPods(template), func(p scheduler.Pod) bool {
+		return served[daemonNode(&p)]
+	})
 }
 
 // daemonNode returns the node that a pod is bound or pinned to, or "".

@@ -42,7 +42,8 @@ func (s *story) reportCounters(ctx context.Context, n *cluster.Node) error {
 	if err != nil {
 		return err
 	}
-	s.printf("the kernel of %s: %s to %v, policy let in %d and dropped %d packets", n.Name(), plural(int(through), "connection"), s.vip,
+	s.printf("the kernel of %s: %s to %v, policy let in %d and dropped %d packets",
+		n.Name(), plural(int(through), "connection"), s.vip,
 		c.Ingress.Allowed.Packets, c.Ingress.Denied.Packets)
 	s.dropped += c.Ingress.Denied.Packets
 	return nil

@@ -26,7 +26,8 @@ func (s *story) stopLeader(ctx context.Context) error {
 	if _, err := n.Store.Put(ctx, "/story/leader", []byte(s.stopped)); err != nil {
 		return err
 	}
-	s.printf("%s is stopped; %s leads, and a write through %s is done after %.0f ms", s.stopped, n.Store.Stats().Leader, n.Name(), ms(time.Since(from)))
+	s.printf("%s is stopped; %s leads, and a write through %s is done after %.0f ms",
+		s.stopped, n.Store.Stats().Leader, n.Name(), ms(time.Since(from)))
 	return s.checkNoConnectFailed(ctx)
 }
 

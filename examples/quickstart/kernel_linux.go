@@ -14,8 +14,8 @@ import (
 // kernelUsable is nil where nftables may be used in this process's namespace.
 func kernelUsable() error { return nft.Available("") }
 
-// listRuleHandles names every rule in a machine's kernel by the handle that it got when it was made: a rule that went and
-// came back has another. In user space there are none.
+// listRuleHandles names every rule in a machine's kernel by the handle that it got when it was made: a rule that went
+// and came back has another. In user space there are none.
 func (s *story) listRuleHandles(m *machine) (string, error) {
 	if m.ns == nil {
 		return "", nil
@@ -31,8 +31,11 @@ func (s *story) listRuleHandles(m *machine) (string, error) {
 	}
 	defer c.Close()
 	all, err := c.Execute(netlink.Message{
-		Header: netlink.Header{Type: unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_GETRULE, Flags: netlink.Request | netlink.Dump},
-		Data:   []byte{unix.AF_UNSPEC, unix.NFNETLINK_V0, 0, 0},
+		Header: netlink.Header{
+			Type:  unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_GETRULE,
+			Flags: netlink.Request | netlink.Dump,
+		},
+		Data: []byte{unix.AF_UNSPEC, unix.NFNETLINK_V0, 0, 0},
 	})
 	if err != nil {
 		return "", err

@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/membership"
 )
 
-// testbed is the simulated hardware. In kernel mode the machines are network namespaces on one switch. In user space they are
-// loopback addresses.
+// testbed is the simulated hardware. In kernel mode the machines are network namespaces on one switch. In user space
+// they are loopback addresses.
 type testbed struct {
 	machines  map[string]*machine // by the name of their node
 	switches  *netns.NS           // nil in user space
@@ -57,7 +57,8 @@ func (g *testbed) loopbackAddr(third, fourth byte) netip.Addr {
 func (g *testbed) chooseAddressBlock(ctx context.Context) (err error) {
 	for range 100 {
 		g.block = byte(128 + rand.IntN(96))
-		g.blockLock, err = new(net.ListenConfig).Listen(ctx, "tcp", netip.AddrPortFrom(g.loopbackAddr(0, 254), port).String())
+		g.blockLock, err = new(net.ListenConfig).Listen(ctx,
+			"tcp", netip.AddrPortFrom(g.loopbackAddr(0, 254), port).String())
 		if err == nil {
 			return nil
 		}
@@ -81,8 +82,8 @@ func (g *testbed) close() (err error) {
 	return err
 }
 
-// machine is a computer that pods run on. It outlives the node, the program that looks after it, so that a node can be restarted
-// under its pods.
+// machine is a computer that pods run on. It outlives the node, the program that looks after it, so that a node can be
+// restarted under its pods.
 type machine struct {
 	testbed *testbed
 	listen  netip.AddrPort // port 0 until its node has had one

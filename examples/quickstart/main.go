@@ -1,5 +1,6 @@
 // Quickstart is a cluster in one process: three nodes that vote and two workers, on package cluster, which has all six
-// parts of clusterparts. It needs no privileges, checks each step from outside, and exits with status 1 where one fails.
+// parts of clusterparts. It needs no privileges, checks each step from outside, and exits with status 1 where one
+// fails.
 //
 //	go run ./examples/quickstart [-json] [-mode auto|kernel|userspace] [-break step]
 package main
@@ -52,11 +53,14 @@ func parseFlags(args []string, usage io.Writer) (options, error) {
 	f := flag.NewFlagSet("quickstart", flag.ContinueOnError)
 	f.SetOutput(usage)
 	cli.OutputFlag(f, &opt.json, "one object per line")
-	f.StringVar(&opt.mode, "mode", "auto", "where packets go: kernel (nftables in a namespace of its own), userspace, or auto: kernel where permitted")
+	f.StringVar(&opt.mode, "mode", "auto",
+		"where packets go: kernel (nftables in a namespace of its own), userspace, or auto: kernel where permitted")
 	f.StringVar(&opt.breakStep, "break", "", "sabotage a step, which must then fail: "+strings.Join(stepNames(), ", "))
-	f.DurationVar(&opt.limit, "limit", 20*time.Second, "how long a step may take; beyond 40s, nodes also get more time before they count as dead")
+	f.DurationVar(&opt.limit, "limit", 20*time.Second,
+		"how long a step may take; beyond 40s, nodes also get more time before they count as dead")
 	f.Usage = func() {
-		fmt.Fprintf(f.Output(), "usage: quickstart [flags]\n\nA cluster in one process, explained and checked step by step. Exit status 1: a step failed.\n\n")
+		fmt.Fprintf(f.Output(),
+			"usage: quickstart [flags]\n\nA cluster in one process, explained and checked step by step. Exit status 1: a step failed.\n\n")
 		f.PrintDefaults()
 	}
 	if err := cli.Parse(f, args); err != nil {

@@ -25,8 +25,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// runQuickstart runs the quickstart as a program of its own and returns its lines and its exit status. Nothing may be left
-// in its directory for temporary files.
+// runQuickstart runs the quickstart as a program of its own and returns its lines and its exit status. Nothing may be
+// left in its directory for temporary files.
 func runQuickstart(t *testing.T, args ...string) (lines []line, status int) {
 	t.Helper()
 	tmp := t.TempDir()
@@ -132,7 +132,9 @@ func TestBreak(t *testing.T) {
 }
 
 func TestUsage(t *testing.T) {
-	for _, args := range [][]string{{"-break", "nothing"}, {"-mode", "magic"}, {"surplus"}, {"-limit", "0s"}, {"-nonsense"}} {
+	for _, args := range [][]string{
+		{"-break", "nothing"}, {"-mode", "magic"}, {"surplus"}, {"-limit", "0s"}, {"-nonsense"},
+	} {
 		cmd := exec.CommandContext(t.Context(), os.Args[0], args...)
 		cmd.Env = append(os.Environ(), asProgram+"=1")
 		out, _ := cmd.CombinedOutput()
@@ -151,7 +153,8 @@ func TestUsage(t *testing.T) {
 // What a reader copies stays short, and uses nothing that is internal to this module.
 func TestApplicationIsShort(t *testing.T) {
 	text, err := os.ReadFile("node.go")
-	if lines := bytes.Count(text, []byte("\n")); err != nil || lines >= 200 || bytes.Contains(text, []byte("/internal/")) {
+	lines := bytes.Count(text, []byte("\n"))
+	if err != nil || lines >= 200 || bytes.Contains(text, []byte("/internal/")) {
 		t.Errorf("node.go has %d lines, or imports an internal package: %v", lines, err)
 	}
 }

@@ -1,7 +1,7 @@
 package main
 
-// This file is the application, and the one to copy: its nodes, what it puts into the cluster, and what its pods do. The other
-// files simulate machines for it, and check it from outside.
+// This file is the application, and the one to copy: its nodes, what it puts into the cluster, and what its pods do.
+// The other files simulate machines for it, and check it from outside.
 
 import (
 	"context"
@@ -27,8 +27,8 @@ var roles = map[string]role{
 	"n5": {cpu: 8000, labels: clusterparts.Labels{"clients": "here"}},
 }
 
-// openNode starts a node with all its parts. It finds the others through any of those in join. onMachine adds what depends on the
-// machine: here a simulated one, on a real one Dir, Listen and PodNetwork.Mode.
+// openNode starts a node with all its parts. It finds the others through any of those in join. onMachine adds what
+// depends on the machine: here a simulated one, on a real one Dir, Listen and PodNetwork.Mode.
 func openNode(name string, join []string, onMachine func(*cluster.Config)) (*cluster.Node, error) {
 	cfg := cluster.Config{Name: name, Cluster: "quickstart", Join: join, Failover: 5 * time.Second}
 	if r := roles[name]; r.cpu == 0 {
@@ -129,7 +129,9 @@ func putPolicy(ctx context.Context, n *cluster.Node) error {
 	rev, err := n.Policies.Put(ctx, "default/web", netpolicy.NetworkPolicy{
 		PodSelector: servers,
 		Types:       []netpolicy.Direction{netpolicy.Ingress},
-		Ingress:     []netpolicy.Rule{{Peers: []netpolicy.Peer{{Pods: clients}}, Ports: []netpolicy.Port{{Port: port}}}},
+		Ingress: []netpolicy.Rule{
+			{Peers: []netpolicy.Peer{{Pods: clients}}, Ports: []netpolicy.Port{{Port: port}}},
+		},
 	})
 	if err != nil {
 		return err

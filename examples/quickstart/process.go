@@ -16,7 +16,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
-// process is a pod's function that, like the processes of cluster.Processes, runs on while its node process is restarted.
+// process is a pod's function that, like the processes of cluster.Processes, runs on while its node process is
+// restarted.
 type process struct {
 	key    string
 	addr   netip.Addr
@@ -27,7 +28,9 @@ type process struct {
 }
 
 // runAsProcess starts the pod, or attaches to it if it runs.
-func (m *machine) runAsProcess(ctx context.Context, r cluster.Running, program func(context.Context, cluster.Running) error) (err error) {
+func (m *machine) runAsProcess(
+	ctx context.Context, r cluster.Running, program func(context.Context, cluster.Running) error,
+) (err error) {
 	p := m.findProcess(r.Key())
 	if p == nil {
 		p, err = m.startProcess(r, program)
@@ -46,7 +49,9 @@ func (m *machine) runAsProcess(ctx context.Context, r cluster.Running, program f
 	return err
 }
 
-func (m *machine) startProcess(r cluster.Running, program func(context.Context, cluster.Running) error) (_ *process, err error) {
+func (m *machine) startProcess(
+	r cluster.Running, program func(context.Context, cluster.Running) error,
+) (_ *process, err error) {
 	p := &process{key: r.Key(), addr: r.Status.Addrs[0], failed: make(chan error, 1), ended: make(chan struct{})}
 	if r.NetNS != "" {
 		p.ns, err = netns.Open(r.NetNS)
@@ -104,7 +109,8 @@ func (p *process) DialContext(ctx context.Context, network, address string) (net
 	return dialer.DialContext(ctx, network, address)
 }
 
-// connectTimeout is how long a client waits for its answer. It allows for one retransmission, which comes after a second.
+// connectTimeout is how long a client waits for its answer. It allows for one retransmission, which comes after a
+// second.
 const connectTimeout = 2 * time.Second
 
 // fetchName connects from the pod and returns the name of the pod that answered.

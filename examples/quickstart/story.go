@@ -155,7 +155,8 @@ func (s *story) joinByGossip(ctx context.Context) error {
 }
 
 func (s *story) awaitRaftCluster(ctx context.Context) error {
-	if err := s.eachNode(func(n *cluster.Node) error { return cmp.Or(n.WaitReady(ctx), n.Store.WaitReady(ctx)) }); err != nil {
+	err := s.eachNode(func(n *cluster.Node) error { return cmp.Or(n.WaitReady(ctx), n.Store.WaitReady(ctx)) })
+	if err != nil {
 		return err
 	}
 	return eventually(ctx, func() error {
@@ -203,8 +204,8 @@ func (s *story) placePods(ctx context.Context) error {
 	})
 }
 
-// placeOneAgain deletes a web server. If this machine has stalled, a worker may have been Down just when they were placed, and nothing
-// moves a pod that runs.
+// placeOneAgain deletes a web server. If this machine has stalled, a worker may have been Down just when they were
+// placed, and nothing moves a pod that runs.
 func (s *story) placeOneAgain(ctx context.Context, pods map[string]workload.Pod) error {
 	for key, p := range pods {
 		if p.Labels["app"] == "web" {
@@ -394,7 +395,10 @@ func (s *story) applyPolicy(ctx context.Context) error {
 	}
 	target := s.anyWebPod()
 	for _, pod := range []string{"client", "stranger"} {
-		d := s.nodes[clientNode].Policy.Policies().Allowed(netpolicy.Flow{Src: netip.AddrPortFrom(s.process(pod).addr, 0), Dst: target})
+		d := s.nodes[clientNode].Policy.Policies().Allowed(netpolicy.Flow{
+			Src: netip.AddrPortFrom(s.process(pod).addr, 0),
+			Dst: target,
+		})
 		s.printf("the %s: allowed %v, %v", pod, d.Allow, d.Ingress)
 	}
 	err := errors.Join(s.reportCounters(ctx, s.nodes["n4"]), s.reportCounters(ctx, s.nodes["n5"]))

@@ -88,7 +88,8 @@ func (before resources) describeLeaks() string {
 	}
 	if now.goroutines > before.goroutines {
 		buf := make([]byte, 1<<16)
-		return fmt.Sprintf("%s:\n%s", plural(now.goroutines-before.goroutines, "goroutine"), buf[:runtime.Stack(buf, true)])
+		return fmt.Sprintf("%s:\n%s", plural(now.goroutines-before.goroutines, "goroutine"),
+			buf[:runtime.Stack(buf, true)])
 	}
 	slices.Sort(files)
 	return fmt.Sprintf("%s: %v", plural(len(files), "descriptor"), files)

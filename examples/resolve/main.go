@@ -85,49 +85,59 @@ func parseResolveFlags(args []string, stderr io.Writer) (options, error) {
 		opt.zone.Reverse = append(opt.zone.Reverse, p)
 		return err
 	})
-	f.BoolVar(&opt.zone.ReverseFallthrough, "fallthrough", false, "forward reverse names of -reverse that the zone does not have")
+	f.BoolVar(&opt.zone.ReverseFallthrough, "fallthrough", false,
+		"forward reverse names of -reverse that the zone does not have")
 	f.Func("listen", "`address` for UDP and TCP; repeatable (default: 127.0.0.1, any port)", func(s string) error {
 		opt.listen = append(opt.listen, s)
 		return nil
 	})
-	f.Func("pods", "whether pods have names by their addresses: off, verified or insecure (default off)", func(s string) error {
-		opt.zone.Pods = dns.PodNames(s)
-		if s == "off" {
-			opt.zone.Pods = dns.PodsOff
-		}
-		return nil
-	})
-	f.StringVar(&opt.zone.NodeZone, "node-zone", "", "topology `zone` whose endpoints are preferred for headless services that want it")
+	f.Func("pods", "whether pods have names by their addresses: off, verified or insecure (default off)",
+		func(s string) error {
+			opt.zone.Pods = dns.PodNames(s)
+			if s == "off" {
+				opt.zone.Pods = dns.PodsOff
+			}
+			return nil
+		})
+	f.StringVar(&opt.zone.NodeZone, "node-zone", "",
+		"topology `zone` whose endpoints are preferred for headless services that want it")
 	f.Func("namespaces", "comma-separated `namespaces` to serve (default: all)", func(s string) error {
 		opt.zone.Namespaces = strings.Split(s, ",")
 		return nil
 	})
 	f.BoolVar(&opt.zone.IgnoreEmpty, "ignore-empty", false, "leave out services without ready endpoints")
-	f.BoolVar(&opt.zone.EndpointPodNames, "endpoint-pod-names", false, "name endpoints without a hostname after their pods")
-	f.BoolVar(&opt.autopath, "autopath", false, "walk the search list on the server, for clients whose resolv.conf has: search search.NAMESPACE.ZONE.ap.k8s.io")
+	f.BoolVar(&opt.zone.EndpointPodNames, "endpoint-pod-names", false,
+		"name endpoints without a hostname after their pods")
+	f.BoolVar(&opt.autopath, "autopath", false,
+		"walk the search list on the server, for clients whose resolv.conf has: search search.NAMESPACE.ZONE.ap.k8s.io")
 	f.BoolVar(&opt.unsynced, "unsynced", false, "leave the zone unsynced: unknown names get SERVFAIL")
 	f.StringVar(&opt.metrics, "metrics", "", "`address` for Prometheus metrics (/metrics) and readiness (/ready)")
 	f.StringVar(&opt.zoneFile, "zonefile", "", "`file` with static records of the zone (RFC 1035)")
 	f.BoolVar(&opt.skipInvalid, "skip-invalid", false, "report invalid records of -zonefile and serve the rest")
 	caFile := f.String("tls-ca", "", "PEM `file` with the authorities of tls:// upstreams (default: the system's)")
-	serverName := f.String("tls-servername", "", "`name` in the certificates of tls:// upstreams without #NAME (default: their addresses)")
-	f.Func("upstream", "`resolver` for all other names: ADDRESS[:PORT], tls://ADDRESS[:PORT][#NAME], or a file like /etc/resolv.conf; repeatable", func(s string) error {
-		return opt.addUpstream(".", s)
-	})
+	serverName := f.String("tls-servername", "",
+		"`name` in the certificates of tls:// upstreams without #NAME (default: their addresses)")
+	f.Func("upstream",
+		"`resolver` for all other names: ADDRESS[:PORT], tls://ADDRESS[:PORT][#NAME], or a file like /etc/resolv.conf; repeatable",
+		func(s string) error {
+			return opt.addUpstream(".", s)
+		})
 	f.Func("stub", "`domain=resolver`, like -upstream for one domain; repeatable", func(s string) error {
 		domain, address, _ := strings.Cut(s, "=")
 		return opt.addUpstream(domain, address)
 	})
-	f.Func("recursion", "`prefix` of the clients that may use -upstream and -stub; repeatable (default: loopback)", func(s string) error {
-		p, err := netip.ParsePrefix(s)
-		opt.recursion = append(opt.recursion, p)
-		return err
-	})
+	f.Func("recursion", "`prefix` of the clients that may use -upstream and -stub; repeatable (default: loopback)",
+		func(s string) error {
+			p, err := netip.ParsePrefix(s)
+			opt.recursion = append(opt.recursion, p)
+			return err
+		})
 	f.StringVar(&opt.query, "query", "", "look up this `name` with Go's resolver, print the result and exit")
 	cli.OutputFlag(f, &opt.asJSON, "one object: the result of -query, or what is served where")
 	f.Usage = func() {
-		fmt.Fprint(f.Output(), "usage: resolve [flags] [manifest…]\n\nServes the names of the services in manifests: files, folders, or standard input as - "+
-			"(the default unless there is a zone file).\nFiles are read again when they change. Services without EndpointSlices among the manifests have no endpoints.\n\n")
+		fmt.Fprint(f.Output(),
+			"usage: resolve [flags] [manifest…]\n\nServes the names of the services in manifests: files, folders, or standard input as - "+
+				"(the default unless there is a zone file).\nFiles are read again when they change. Services without EndpointSlices among the manifests have no endpoints.\n\n")
 		f.PrintDefaults()
 	}
 	if err := cli.Parse(f, args); err != nil {
@@ -227,7 +237,12 @@ func printServing(zone *dns.Zone, srv *dns.Server, opt options, stdout io.Writer
 	st, origin := zone.Stats(), zone.Origins()[0]
 	if opt.asJSON {
 		return json.NewEncoder(stdout).Encode(map[string]any{
-			"zone": origin, "services": st.Services, "static": st.Static, "skipped": st.Skipped, "listen": srv.Addrs(), "metrics": opt.metrics,
+			"zone":     origin,
+			"services": st.Services,
+			"static":   st.Static,
+			"skipped":  st.Skipped,
+			"listen":   srv.Addrs(),
+			"metrics":  opt.metrics,
 		})
 	}
 	line := fmt.Sprintf("%d services and %d other names of %s on %v", st.Services, st.Static, origin, srv.Addrs())

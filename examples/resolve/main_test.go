@@ -55,7 +55,8 @@ func TestFaults(t *testing.T) {
 	leak.Check(t)
 	const halfBad = "apiVersion: v1\nkind: Service\nmetadata: {name: bad, namespace: shop}\nspec: {prots: []}\n---\n" +
 		"apiVersion: v1\nkind: Service\nmetadata: {name: good, namespace: shop}\nspec: {clusterIP: 10.0.0.5, ports: [{port: 80}]}\n"
-	if status, out, errs := resolve(t, halfBad, "-query", "good.shop.svc.cluster.local"); status != 0 || out != "10.0.0.5\n" || !strings.Contains(errs, "prots") {
+	status, out, errs := resolve(t, halfBad, "-query", "good.shop.svc.cluster.local")
+	if status != 0 || out != "10.0.0.5\n" || !strings.Contains(errs, "prots") {
 		t.Errorf("a bad object beside a good one: status %d, %q, %q", status, out, errs)
 	}
 	for _, c := range []struct {
@@ -64,13 +65,20 @@ func TestFaults(t *testing.T) {
 		says   string
 	}{
 		{[]string{"-query", "nothing.shop.svc.cluster.local", "testdata"}, 1, "on 127.0.0.1:"},
-		{[]string{"/nonexistent"}, 1, "nonexistent"}, {[]string{"-zonefile", "/nonexistent"}, 1, "nonexistent"},
-		{[]string{"-ttl", "1ms", "testdata"}, 1, "TTL"}, {[]string{"-pods", "offverified", "testdata"}, 1, "Pods"}, {[]string{"-listen", "nonsense", "testdata"}, 1, "Listen"},
-		{[]string{"-upstream", "x"}, 2, "upstream"}, {[]string{"-stub", "corp.test"}, 2, "stub"}, {[]string{"-recursion", "x"}, 2, "recursion"},
+		{[]string{"/nonexistent"}, 1, "nonexistent"},
+		{[]string{"-zonefile", "/nonexistent"}, 1, "nonexistent"},
+		{[]string{"-ttl", "1ms", "testdata"}, 1, "TTL"},
+		{[]string{"-pods", "offverified", "testdata"}, 1, "Pods"},
+		{[]string{"-listen", "nonsense", "testdata"}, 1, "Listen"},
+		{[]string{"-upstream", "x"}, 2, "upstream"},
+		{[]string{"-stub", "corp.test"}, 2, "stub"},
+		{[]string{"-recursion", "x"}, 2, "recursion"},
 		{[]string{"-stub", "corp.test=127.0.0.1:0", "testdata"}, 1, "corp.test.: dns.ForwardConfig: Upstreams[0]"},
 		{[]string{"-stub", "cluster.local=127.0.0.1", "testdata"}, 1, "served by the zone"},
-		{[]string{"-reverse", "x"}, 2, "reverse"}, {[]string{"-x"}, 2, "-x"},
-		{[]string{"-fallthrough"}, 2, "needs -reverse"}, {[]string{"-tls-servername", "a.test"}, 2, "tls://"},
+		{[]string{"-reverse", "x"}, 2, "reverse"},
+		{[]string{"-x"}, 2, "-x"},
+		{[]string{"-fallthrough"}, 2, "needs -reverse"},
+		{[]string{"-tls-servername", "a.test"}, 2, "tls://"},
 		{[]string{"-upstream", "tls://127.0.0.1:0", "-upstream", "127.0.0.1:0"}, 2, "all use TLS"},
 	} {
 		if status, _, errs := resolve(t, "", c.args...); status != c.status || !strings.Contains(errs, c.says) {
@@ -90,16 +98,25 @@ func TestFlags(t *testing.T) {
 {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "shop"}, "spec": {"containers": [{"name": "c"}]}, "status": {"podIP": "10.1.0.9", "podIPs": [{"ip": "10.1.0.9"}]}}]}`
 	const none, unknown = "no such host", "server misbehaving"
 	for _, c := range []struct{ flags, name, want string }{
-		{"", "web.shop.svc", "10.0.0.5"}, {"-ignore-empty", "web.shop.svc", none},
-		{"-namespaces lab,shop", "web.shop.svc", "10.0.0.5"}, {"-namespaces lab", "web.shop.svc", none},
-		{"", "db.shop.svc", "10.1.0.1 10.1.0.2"}, {"-node-zone b", "db.shop.svc", "10.1.0.2"},
-		{"", "db-x7.db.shop.svc", none}, {"-endpoint-pod-names", "db-x7.db.shop.svc", "10.1.0.1"},
-		{"-pods off", "10-1-0-9.shop.pod", none}, {"-pods verified", "10-1-0-9.shop.pod", "10.1.0.9"}, {"-pods verified", "10-1-0-8.shop.pod", none},
+		{"", "web.shop.svc", "10.0.0.5"},
+		{"-ignore-empty", "web.shop.svc", none},
+		{"-namespaces lab,shop", "web.shop.svc", "10.0.0.5"},
+		{"-namespaces lab", "web.shop.svc", none},
+		{"", "db.shop.svc", "10.1.0.1 10.1.0.2"},
+		{"-node-zone b", "db.shop.svc", "10.1.0.2"},
+		{"", "db-x7.db.shop.svc", none},
+		{"-endpoint-pod-names", "db-x7.db.shop.svc", "10.1.0.1"},
+		{"-pods off", "10-1-0-9.shop.pod", none},
+		{"-pods verified", "10-1-0-9.shop.pod", "10.1.0.9"},
+		{"-pods verified", "10-1-0-8.shop.pod", none},
 		{"-pods insecure", "10-1-0-8.shop.pod", "10.1.0.8"},
-		{"", "other.shop.svc", none}, {"-unsynced", "other.shop.svc", unknown}, {"-unsynced", "web.shop.svc", "10.0.0.5"},
+		{"", "other.shop.svc", none},
+		{"-unsynced", "other.shop.svc", unknown},
+		{"-unsynced", "web.shop.svc", "10.0.0.5"},
 	} {
 		status, out, errs := resolve(t, manifest, append(strings.Fields(c.flags), "-query", c.name+".cluster.local")...)
-		if got := strings.Join(strings.Fields(out), " "); got != c.want && (status != 1 || !strings.Contains(errs, c.want)) {
+		got := strings.Join(strings.Fields(out), " ")
+		if got != c.want && (status != 1 || !strings.Contains(errs, c.want)) {
 			t.Errorf("%s, %s: status %d, %q, %q", c.flags, c.name, status, out, errs)
 		}
 	}
@@ -111,7 +128,8 @@ func TestLive(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "web.yaml")
 	write := func(ip string) {
 		t.Helper()
-		text := "apiVersion: v1\nkind: Service\nmetadata: {name: web, namespace: shop}\nspec: {clusterIP: " + ip + ", ports: [{port: 80}]}\n" +
+		text := "apiVersion: v1\nkind: Service\nmetadata: {name: web, namespace: shop}\nspec: {clusterIP: " + ip +
+			", ports: [{port: 80}]}\n" +
 			"---\napiVersion: v1\nkind: Namespace\nmetadata: {name: empty}\n" +
 			"---\napiVersion: v1\nkind: Pod\nmetadata: {name: a, namespace: shop}\nstatus: {podIP: 10.244.0.1, podIPs: [{ip: 10.244.0.1}], phase: Running}\n"
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
@@ -124,7 +142,8 @@ func TestLive(t *testing.T) {
 	r, w := io.Pipe()
 	status := make(chan int)
 	go func() {
-		status <- runResolve(ctx, []string{"-pods", "verified", "-metrics", "127.0.0.1:0", "-upstream", up.String(), file}, nil, w, w)
+		status <- runResolve(ctx,
+			[]string{"-pods", "verified", "-metrics", "127.0.0.1:0", "-upstream", up.String(), file}, nil, w, w)
 	}()
 	buf := make([]byte, 400)
 	n, err := r.Read(buf)
@@ -149,7 +168,10 @@ func TestLive(t *testing.T) {
 		}
 	}
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
-	for path, want := range map[string]string{"metrics": "dns_zone_services 1\ndns_zone_refused_total 0\ndns_forward_hits_total{domain=\".\"} 0\n", "ready": ""} {
+	for path, want := range map[string]string{
+		"metrics": "dns_zone_services 1\ndns_zone_refused_total 0\ndns_forward_hits_total{domain=\".\"} 0\n",
+		"ready":   "",
+	} {
 		resp, err := client.Get("http://" + string(found[2]) + "/" + path)
 		if err != nil {
 			t.Fatal(err)
@@ -166,13 +188,14 @@ func TestLive(t *testing.T) {
 	}
 }
 
-// Objects from standard input survive a reload, a rejected object keeps its last valid value, and unrelated files trigger no
-// reload.
+// Objects from standard input survive a reload, a rejected object keeps its last valid value, and unrelated files
+// trigger no reload.
 func TestReload(t *testing.T) {
 	leak.Check(t)
 	t.Chdir(t.TempDir())
 	service := func(name, ip string) string {
-		return "---\napiVersion: v1\nkind: Service\nmetadata: {name: " + name + ", namespace: shop}\nspec: {clusterIP: " + ip + ", ports: [{port: 80}]}\n"
+		return "---\napiVersion: v1\nkind: Service\nmetadata: {name: " + name +
+			", namespace: shop}\nspec: {clusterIP: " + ip + ", ports: [{port: 80}]}\n"
 	}
 	write := func(file, text string) {
 		t.Helper()
@@ -186,7 +209,8 @@ func TestReload(t *testing.T) {
 	r, w := io.Pipe()
 	errs, status := make(chan string, 100), make(chan int)
 	go func() {
-		status <- runResolve(ctx, []string{"-zonefile", "zone", "-", "web.yaml"}, strings.NewReader(service("said", "10.0.0.7")), w, lines(errs))
+		status <- runResolve(ctx, []string{"-zonefile", "zone", "-", "web.yaml"},
+			strings.NewReader(service("said", "10.0.0.7")), w, lines(errs))
 	}()
 	buf := make([]byte, 400)
 	n, err := r.Read(buf)
@@ -213,7 +237,9 @@ func TestReload(t *testing.T) {
 	}
 	is("www", "10.0.0.2")
 	is("db.shop.svc", "10.0.0.66")
-	for _, want := range []string{"web.yaml:2: Service shop/web: spec.clusterIPs[0]", "web.yaml:2: Service shop/web keeps its last valid version"} {
+	for _, want := range []string{
+		"web.yaml:2: Service shop/web: spec.clusterIPs[0]", "web.yaml:2: Service shop/web keeps its last valid version",
+	} {
 		if got := <-errs; !strings.HasPrefix(got, "resolve: "+want) {
 			t.Errorf("%q, want %q", got, want)
 		}
@@ -263,14 +289,21 @@ func TestServe(t *testing.T) {
 	resolver := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, server)
 	}}
-	if _, srv, err := resolver.LookupSRV(t.Context(), "sql", "tcp", "db.shop.svc.cluster.local."); err != nil || len(srv) != 2 {
+	_, srv, err := resolver.LookupSRV(t.Context(), "sql", "tcp", "db.shop.svc.cluster.local.")
+	if err != nil || len(srv) != 2 {
 		t.Errorf("%v %v", srv, err)
 	}
 }
 
 func TestCommandLine(t *testing.T) {
-	for args, want := range map[string]string{"version": "resolve ", "help": "usage:", "-h": "usage:", "completion bash": "-zonefile"} {
-		if status, out, errs := resolve(t, "", strings.Fields(args)...); status != 0 || !strings.Contains(out, want) || errs != "" {
+	for args, want := range map[string]string{
+		"version":         "resolve ",
+		"help":            "usage:",
+		"-h":              "usage:",
+		"completion bash": "-zonefile",
+	} {
+		status, out, errs := resolve(t, "", strings.Fields(args)...)
+		if status != 0 || !strings.Contains(out, want) || errs != "" {
 			t.Errorf("%s: status %d, %q, %q", args, status, out, errs)
 		}
 	}
@@ -282,7 +315,8 @@ func TestCommandLine(t *testing.T) {
 	go func() { status <- runResolve(ctx, []string{"testdata", "-o", "json"}, nil, out, out) }()
 	got := <-out
 	cancel()
-	if <-status != 0 || !strings.HasPrefix(got, `{"listen":["127.0.0.1:`) || !strings.Contains(got, `"zone":"cluster.local."`) {
+	if <-status != 0 || !strings.HasPrefix(got, `{"listen":["127.0.0.1:`) ||
+		!strings.Contains(got, `"zone":"cluster.local."`) {
 		t.Errorf("serving: %q", got)
 	}
 }
@@ -297,8 +331,13 @@ func writeTempFile(t *testing.T, text string) string {
 }
 
 func TestRefusedQueryIsExplained(t *testing.T) {
-	for name, want := range map[string]bool{"web.shop": true, "10.96.0.10": true, "none.shop.svc.cluster.local": false} {
-		if status, _, errs := resolve(t, "", "-query", name, "testdata"); status != 1 || strings.Contains(errs, "not in cluster.local.") != want {
+	for name, want := range map[string]bool{
+		"web.shop":                    true,
+		"10.96.0.10":                  true,
+		"none.shop.svc.cluster.local": false,
+	} {
+		status, _, errs := resolve(t, "", "-query", name, "testdata")
+		if status != 1 || strings.Contains(errs, "not in cluster.local.") != want {
 			t.Errorf("%s: status %d, %s", name, status, errs)
 		}
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/examples/internal/manifests"
 )
 
-// The last valid version of every object is kept for reloads. A decoded object is several times larger than its records, so
-// the types below hold only what a zone reads.
+// The last valid version of every object is kept for reloads. A decoded object is several times larger than its
+// records, so the types below hold only what a zone reads.
 
 // objectKey is namespace/name.
 type objectKey string
@@ -91,13 +91,25 @@ func (c *compactSlice) expand() *clusterparts.EndpointSlice {
 			fields[i], rest = rest[1:end], rest[end:]
 		}
 		addr, _ := netip.AddrFromSlice([]byte(fields[0]))
-		s.Endpoints = append(s.Endpoints, clusterparts.Endpoint{Addr: addr, Hostname: fields[1], Zone: fields[2], Pod: fields[3], Ready: true})
+		s.Endpoints = append(s.Endpoints, clusterparts.Endpoint{
+			Addr:     addr,
+			Hostname: fields[1],
+			Zone:     fields[2],
+			Pod:      fields[3],
+			Ready:    true,
+		})
 	}
 	return s
 }
 
 func (c *compactService) expand(own []*compactSlice) clusterparts.Service {
-	s := clusterparts.Service{ExternalName: c.externalName, Distribution: c.distribution, VIPs: c.vips, Ports: c.ports, Headless: c.headless}
+	s := clusterparts.Service{
+		ExternalName: c.externalName,
+		Distribution: c.distribution,
+		VIPs:         c.vips,
+		Ports:        c.ports,
+		Headless:     c.headless,
+	}
 	s.Namespace, s.Name = c.split()
 	slices.SortFunc(own, func(a, b *compactSlice) int { return strings.Compare(a.Key(), b.Key()) })
 	for _, slice := range own {
@@ -106,8 +118,8 @@ func (c *compactService) expand(own []*compactSlice) clusterparts.Service {
 	return s
 }
 
-// setZoneObjects passes the objects to the zone. The error joins its rejections of namespaces and pods; it logs those of
-// services itself.
+// setZoneObjects passes the objects to the zone. The error joins its rejections of namespaces and pods; it logs those
+// of services itself.
 func setZoneObjects(zone *dns.Zone, objects map[string]clusterparts.Keyed) (err error) {
 	byService := map[string][]*compactSlice{}
 	for _, obj := range objects {

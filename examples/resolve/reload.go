@@ -33,13 +33,17 @@ func newZoneLoader(zone *dns.Zone, opt options, stdin io.Reader, stderr io.Write
 	l = &zoneLoader{zone: zone, opt: opt, stderr: stderr, files: manifests.NewFiles(files...)}
 	if opt.zoneFile == "" || len(opt.paths) > 0 {
 		l.in, err = manifests.NewInput("resolve", opt.paths, manifests.Kinds{
-			"Namespace": manifests.As[clusterparts.Namespace], "Service": l.decodeService, "EndpointSlice": l.decodeSlice, "Pod": l.decodePod,
+			"Namespace":     manifests.As[clusterparts.Namespace],
+			"Service":       l.decodeService,
+			"EndpointSlice": l.decodeSlice,
+			"Pod":           l.decodePod,
 		}, stdin, stderr)
 	}
 	return l, err
 }
 
-// loadZone reads all files. The zone file comes last: alone in the zone, it would sync it, and services would be denied.
+// loadZone reads all files. The zone file comes last: alone in the zone, it would sync it, and services would be
+// denied.
 func (l *zoneLoader) loadZone(ctx context.Context) error {
 	defer debug.FreeOSMemory() // serving allocates too little for the files' text to be collected soon
 	if err := errors.Join(l.loadManifests(ctx), l.loadZoneFile()); err != nil || l.opt.unsynced {

@@ -91,7 +91,8 @@ func TestUnreadPodFieldsAreNamed(t *testing.T) {
 func TestSkipInvalid(t *testing.T) {
 	file := writeTempFile(t, "www A 10.0.0.1\nbad A nonsense\n")
 	for flag, want := range map[string]string{"-skip-invalid": "10.0.0.1\n", "-skip-invalid=false": ""} {
-		if _, out, errs := resolve(t, "", flag, "-zonefile", file, "-query", "www.cluster.local"); out != want || strings.Count(errs, "line 2") != 1 {
+		_, out, errs := resolve(t, "", flag, "-zonefile", file, "-query", "www.cluster.local")
+		if out != want || strings.Count(errs, "line 2") != 1 {
 			t.Errorf("%s: %q, %q", flag, out, errs)
 		}
 	}
@@ -106,7 +107,8 @@ func TestFilesAsEditorsSaveThem(t *testing.T) {
 		"UTF-16": func(s string) string { return "\xff\xfe" + strings.Join(strings.Split(s, ""), "\x00") + "\x00" },
 	} {
 		zoneFile := writeTempFile(t, save("www CNAME shop\nshop CNAME web.a.svc\n"))
-		if _, out, errs := resolve(t, save(manifest), "-", "-zonefile", zoneFile, "-query", "www.cluster.local"); out != "10.0.0.5\n" || errs != "" {
+		_, out, errs := resolve(t, save(manifest), "-", "-zonefile", zoneFile, "-query", "www.cluster.local")
+		if out != "10.0.0.5\n" || errs != "" {
 			t.Errorf("%s: %q, %q", name, out, errs)
 		}
 	}

@@ -41,13 +41,20 @@ func TestUpstreams(t *testing.T) {
 	leak.Check(t)
 	world, corp := upstream(t, "test.", "www.example", "192.0.2.1"), upstream(t, "corp.test.", "db", "10.0.0.7")
 	flags := []string{"-autopath", "-upstream", world.String(), "-stub", "Corp.test=" + corp.String()}
-	for name, want := range map[string]string{"www.example.test": "192.0.2.1\n", "db.corp.test": "10.0.0.7\n", "web.shop.svc.cluster.local": "10.96.0.10\n",
-		"web.search.shop.cluster.local.ap.k8s.io": "10.96.0.10\n", "www.example.test.search.shop.cluster.local.ap.k8s.io": "192.0.2.1\n"} {
-		if status, out, errs := resolve(t, "", append(flags, "-query", name, "testdata")...); status != 0 || out != want || errs != "" {
+	for name, want := range map[string]string{
+		"www.example.test":                                     "192.0.2.1\n",
+		"db.corp.test":                                         "10.0.0.7\n",
+		"web.shop.svc.cluster.local":                           "10.96.0.10\n",
+		"web.search.shop.cluster.local.ap.k8s.io":              "10.96.0.10\n",
+		"www.example.test.search.shop.cluster.local.ap.k8s.io": "192.0.2.1\n",
+	} {
+		status, out, errs := resolve(t, "", append(flags, "-query", name, "testdata")...)
+		if status != 0 || out != want || errs != "" {
 			t.Errorf("%s: status %d, %q, %q", name, status, out, errs)
 		}
 	}
-	if status, _, errs := resolve(t, "", append(flags, "-recursion", "10.0.0.0/8", "-query", "db.corp.test", "testdata")...); status != 1 {
+	if status, _, errs := resolve(t,
+		"", append(flags, "-recursion", "10.0.0.0/8", "-query", "db.corp.test", "testdata")...); status != 1 {
 		t.Errorf("who may not ask: status %d, %q", status, errs)
 	}
 
@@ -71,10 +78,14 @@ func TestUpstreams(t *testing.T) {
 	if port == nil {
 		t.Fatalf("%q", buf[:n])
 	}
-	for _, how := range []string{"+noall", "+tcp", "+noedns", "+nocookie", "+dnssec"} { // the first from the upstream, others from the cache
-		out, err := exec.CommandContext(t.Context(), dig, "@127.0.0.1", "-p", string(port[1]), "WWW.example.test", how, "+answer", "+comments").CombinedOutput()
-		if text := string(out); err != nil || !strings.Contains(text, "status: NOERROR") || !strings.Contains(text, "flags: qr rd ra;") ||
-			!regexp.MustCompile(`(?mi)^WWW\.example\.test\.\s.*\s192\.0\.2\.1$`).MatchString(text) || strings.Contains(text, "WARN") {
+	for _, how := range []string{"+noall", "+tcp", "+noedns", "+nocookie", "+dnssec"} {
+		// The first from the upstream, others from the cache.
+		out, err := exec.CommandContext(t.Context(), dig, "@127.0.0.1", "-p", string(port[1]), "WWW.example.test", how,
+			"+answer", "+comments").CombinedOutput()
+		text := string(out)
+		if err != nil || !strings.Contains(text, "status: NOERROR") || !strings.Contains(text, "flags: qr rd ra;") ||
+			!regexp.MustCompile(`(?mi)^WWW\.example\.test\.\s.*\s192\.0\.2\.1$`).MatchString(text) ||
+			strings.Contains(text, "WARN") {
 			t.Errorf("%s: %v: %s", how, err, out)
 		}
 	}
@@ -86,7 +97,8 @@ func TestUpstreams(t *testing.T) {
 
 func TestUpstreamsFromFile(t *testing.T) {
 	file := writeTempFile(t, "search test\nnameserver "+upstream(t, "test.", "www", "192.0.2.1").String())
-	if status, out, errs := resolve(t, "", "-upstream", file, "-query", "www.test", "testdata"); status != 0 || out != "192.0.2.1\n" || errs != "" {
+	status, out, errs := resolve(t, "", "-upstream", file, "-query", "www.test", "testdata")
+	if status != 0 || out != "192.0.2.1\n" || errs != "" {
 		t.Errorf("status %d, %q, %q", status, out, errs)
 	}
 }
@@ -119,7 +131,8 @@ func TestFallthroughOverTLS(t *testing.T) {
 	up, err := dns.Open(dns.Config{Routes: map[string]dns.Source{".": zone}, Network: tlsNetwork{cert: pair}})
 	must(err)
 	defer up.Close()
-	status, out, errs := resolve(t, "", "-upstream", "tls://"+up.Addr().String()+"#dns.test", "-tls-ca", writeTempFile(t, string(cert)),
+	status, out, errs := resolve(t, "", "-upstream", "tls://"+up.Addr().String()+"#dns.test",
+		"-tls-ca", writeTempFile(t, string(cert)),
 		"-reverse", "10.96.0.0/16", "-fallthrough", "-query", "10.96.9.9", "testdata")
 	if status != 0 || out != "printer.test.\n" || up.Stats().UDP > 0 {
 		t.Errorf("status %d, %q, %q", status, out, errs)

@@ -1,5 +1,5 @@
-// Rooms hosts game rooms that keep their score, each on one node and never on two. The program cuts a room's node off, and the
-// room goes on elsewhere.
+// Rooms hosts game rooms that keep their score, each on one node and never on two. The program cuts a room's node off,
+// and the room goes on elsewhere.
 package main
 
 import (
@@ -21,11 +21,20 @@ type Room struct{ Map string }
 
 // rooms gives each Room one pod, which players find as NAME-0.rooms.default.svc.
 var rooms = workload.Owner[Room]{Prefix: "/rooms/", Set: func(r Room) (workload.Set, error) {
-	return workload.Set{Kind: workload.StatefulSet, Replicas: 1, Pod: workload.Pod{AtMostOne: true, Service: "rooms",
-		Labels: names.Selector, Env: map[string]string{"MAP": r.Map}, Ports: []clusterparts.PodPort{{Name: "game", Port: 7000}}}}, nil
+	return workload.Set{Kind: workload.StatefulSet, Replicas: 1, Pod: workload.Pod{
+		AtMostOne: true,
+		Service:   "rooms",
+		Labels:    names.Selector,
+		Env:       map[string]string{"MAP": r.Map},
+		Ports:     []clusterparts.PodPort{{Name: "game", Port: 7000}},
+	}}, nil
 }}
 
-var names = clusterparts.Service{Headless: true, Selector: clusterparts.Labels{"app": "room"}, Ports: []clusterparts.ServicePort{{Port: 7000}}}
+var names = clusterparts.Service{
+	Headless: true,
+	Selector: clusterparts.Labels{"app": "room"},
+	Ports:    []clusterparts.ServicePort{{Port: 7000}},
+}
 
 // hostRoom runs a room: each connection scores a point. The fence refuses the points of a copy that has been replaced.
 func hostRoom(ctx context.Context, r cluster.Running) error {
@@ -38,9 +47,11 @@ func hostRoom(ctx context.Context, r cluster.Running) error {
 		if err != nil {
 			return err
 		}
-		saved, _ := r.KV.Get(ctx, "/scores/"+r.Name) // after any error, IfRevision takes the room for a new one and checks that
+		// After any error, IfRevision takes the room for a new one and checks that.
+		saved, _ := r.KV.Get(ctx, "/scores/"+r.Name)
 		score, _ := strconv.Atoi(string(saved.Value))
-		_, err = r.KV.Put(ctx, "/scores/"+r.Name, []byte(strconv.Itoa(score+1)), raftstore.IfRevision(saved.Mod), raftstore.If(r.Fence))
+		_, err = r.KV.Put(ctx, "/scores/"+r.Name, []byte(strconv.Itoa(score+1)), raftstore.IfRevision(saved.Mod),
+			raftstore.If(r.Fence))
 		if err == nil {
 			fmt.Fprintf(player, "%s on %s: score %d\n", r.Env["MAP"], r.Status.Node, score+1)
 		}
@@ -49,7 +60,8 @@ func hostRoom(ctx context.Context, r cluster.Running) error {
 }
 
 func main() {
-	ctx, node := context.Background(), cluster.Config{Run: hostRoom, Controllers: []workload.Controller{rooms}, Failover: 2 * time.Second}
+	ctx := context.Background()
+	node := cluster.Config{Run: hostRoom, Controllers: []workload.Controller{rooms}, Failover: 2 * time.Second}
 	c := must(cluster.Local(ctx, cluster.LocalConfig{Node: node}))
 	defer c.Close()
 	n := c.Node("n1")

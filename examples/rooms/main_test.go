@@ -34,7 +34,8 @@ func TestRoomGoesOnElsewhereWithItsScore(t *testing.T) {
 	for i, line := range append(lines[:3], lines[4:]...) {
 		var node string
 		var score int
-		if _, err := fmt.Sscanf(line, "desert on %2s: score %d", &node, &score); err != nil || score <= last || i >= 3 && node == cut {
+		_, err := fmt.Sscanf(line, "desert on %2s: score %d", &node, &score)
+		if err != nil || score <= last || i >= 3 && node == cut {
 			t.Fatalf("line %q in\n%s", line, out)
 		}
 		last = score

@@ -14,19 +14,21 @@ import (
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
-// frontend is an address and port of a service with its endpoints, or a note on a part of the service that is not served.
+// frontend is an address and port of a service with its endpoints, or a note on a part of the service that is not
+// served.
 type frontend struct {
-	Service     string                `json:"service"`
-	Port        string                `json:"port,omitempty"`
-	Address     netip.AddrPort        `json:"address,omitzero"`
-	Protocol    clusterparts.Protocol `json:"protocol,omitempty"`
-	From        string                `json:"from,omitempty"`    // "inside" or "outside", if they are served differently
-	Sources     []netip.Prefix        `json:"sources,omitempty"` // allowed sources; empty allows all
-	Endpoints   []endpoint            `json:"endpoints,omitempty"`
-	None        string                `json:"none,omitempty"`        // "drop" or "reject", if there are no endpoints
-	Why         string                `json:"why,omitempty"`         // why there are none
-	Connections *uint64               `json:"connections,omitempty"` // from inside and outside together
-	Note        string                `json:"note,omitempty"`
+	Service  string                `json:"service"`
+	Port     string                `json:"port,omitempty"`
+	Address  netip.AddrPort        `json:"address,omitzero"`
+	Protocol clusterparts.Protocol `json:"protocol,omitempty"`
+	// "inside" or "outside", if they are served differently.
+	From        string         `json:"from,omitempty"`
+	Sources     []netip.Prefix `json:"sources,omitempty"` // allowed sources; empty allows all
+	Endpoints   []endpoint     `json:"endpoints,omitempty"`
+	None        string         `json:"none,omitempty"`        // "drop" or "reject", if there are no endpoints
+	Why         string         `json:"why,omitempty"`         // why there are none
+	Connections *uint64        `json:"connections,omitempty"` // from inside and outside together
+	Note        string         `json:"note,omitempty"`
 
 	vip bool
 }
@@ -46,9 +48,11 @@ func (f frontend) withNote(why string) frontend {
 	return frontend{Service: f.Service, Port: f.Port, Address: f.Address, Protocol: f.Protocol, From: f.From, Note: why}
 }
 
-// listFrontends lists the frontends of all services, by the same rules as the proxy. owners maps each addrKey to the service
-// that owns it now; for other addresses the owner is predicted.
-func listFrontends(ctx context.Context, tracker *service.Tracker, cfg proxy.Config, owners map[string]string) ([]frontend, error) {
+// listFrontends lists the frontends of all services, by the same rules as the proxy. owners maps each addrKey to the
+// service that owns it now; for other addresses the owner is predicted.
+func listFrontends(
+	ctx context.Context, tracker *service.Tracker, cfg proxy.Config, owners map[string]string,
+) ([]frontend, error) {
 	services, err := clusterparts.Collect(ctx, tracker.Watch)
 	if err != nil {
 		return nil, err
@@ -123,8 +127,17 @@ func serviceFrontends(s *clusterparts.Service, cfg proxy.Config) (all []frontend
 	if s.Headless || s.ExternalName != "" || hasOtherProxy(s) {
 		return nil
 	}
-	add := func(a netip.Addr, port uint16, p clusterparts.ServicePort, from clusterparts.Origin, sources []netip.Prefix) {
-		f := frontend{Service: s.Key(), Port: p.Name, Address: netip.AddrPortFrom(a, port), Protocol: cmp.Or(p.Protocol, clusterparts.TCP), Sources: sources, vip: from == clusterparts.ToVIP}
+	add := func(
+		a netip.Addr, port uint16, p clusterparts.ServicePort, from clusterparts.Origin, sources []netip.Prefix,
+	) {
+		f := frontend{
+			Service:  s.Key(),
+			Port:     p.Name,
+			Address:  netip.AddrPortFrom(a, port),
+			Protocol: cmp.Or(p.Protocol, clusterparts.TCP),
+			Sources:  sources,
+			vip:      from == clusterparts.ToVIP,
+		}
 		if f.vip || s.ExternalPolicy != clusterparts.PolicyLocal || a.IsLoopback() || cfg.Node == "" {
 			all = append(all, f.withEndpoints(s, cfg, from))
 			return
@@ -157,7 +170,8 @@ func serviceFrontends(s *clusterparts.Service, cfg proxy.Config) (all []frontend
 	return all
 }
 
-// isHostScoped reports addresses that a service must not publish, because it could intercept the machine's local traffic.
+// isHostScoped reports addresses that a service must not publish, because it could intercept the machine's local
+// traffic.
 func isHostScoped(a netip.Addr) bool { return a.IsLoopback() || a.IsLinkLocalUnicast() }
 
 func isAllowedExternal(a netip.Addr, cfg proxy.Config) bool {
@@ -178,13 +192,19 @@ func (f frontend) withEndpoints(s *clusterparts.Service, cfg proxy.Config, from 
 		total += effectiveWeight(t)
 	}
 	for _, t := range use {
-		f.Endpoints = append(f.Endpoints, endpoint{netip.AddrPortFrom(t.Addr, t.Port), 100 * float64(effectiveWeight(t)) / float64(total), t.Pod, t.Node})
+		f.Endpoints = append(f.Endpoints, endpoint{
+			netip.AddrPortFrom(t.Addr, t.Port),
+			100 * float64(effectiveWeight(t)) / float64(total),
+			t.Pod,
+			t.Node,
+		})
 	}
 	return f
 }
 
 func (f frontend) noEndpointsReason(s *clusterparts.Service) string {
-	var all, family, port, usable, ending int // endpoints in total, those of the right family, those that also have the port, and so on
+	// Endpoints in total, those of the right family, those that also have the port, and so on.
+	var all, family, port, usable, ending int
 	for _, sl := range s.Slices {
 		all += len(sl.Endpoints)
 		if sl.IPv6 != f.Address.Addr().Is6() {
@@ -211,7 +231,8 @@ func (f frontend) noEndpointsReason(s *clusterparts.Service) string {
 		for _, k := range slices.Sorted(maps.Keys(s.Selector)) {
 			labels = append(labels, k+"="+s.Selector[k])
 		}
-		return "it has no endpoints: there is no running pod with " + strings.Join(labels, ",") + ", an address and a known node"
+		return "it has no endpoints: there is no running pod with " + strings.Join(labels, ",") +
+			", an address and a known node"
 	case all == 0:
 		return "it has no endpoints"
 	case family == 0:
@@ -242,7 +263,8 @@ func unservedParts(s clusterparts.Service, cfg proxy.Config) (left []string) {
 			left = append(left, fmt.Sprintf("address %v is outside -external", a))
 		}
 	}
-	if ip := s.RequestedLoadBalancerIP; ip != "" && s.Type == clusterparts.TypeLoadBalancer && len(s.LoadBalancerIPs) == 0 {
+	ip := s.RequestedLoadBalancerIP
+	if ip != "" && s.Type == clusterparts.TypeLoadBalancer && len(s.LoadBalancerIPs) == 0 {
 		left = append(left, fmt.Sprintf("loadBalancerIP %s is not in the service's status", ip))
 	}
 	return left

@@ -115,7 +115,8 @@ func TestKernel(t *testing.T) {
 
 	r = start(t, "", args...)
 	r.expectLines(says)
-	if rest, want := r.end(0), fmt.Sprint(n, " 10.96.0.10:80 TCP shop/web http 10.244.1.5:8080 10.244.2.7:8081"); rest[len(rest)-1] != want {
+	rest, want := r.end(0), fmt.Sprint(n, " 10.96.0.10:80 TCP shop/web http 10.244.1.5:8080 10.244.2.7:8081")
+	if rest[len(rest)-1] != want {
 		t.Errorf("counted %q, want %q", rest, want)
 	}
 	if left := l.table("shop-vips"); left != nil {
@@ -128,14 +129,16 @@ func TestRefused(t *testing.T) {
 	const manifests = "kind: Service\napiVersion: v1\nmetadata: {name: %s}\nspec: {clusterIP: %s, ports: [{port: 80}]}\n---\n"
 	all := fmt.Sprintf(manifests+manifests, "bad", "127.0.0.9", "good", "10.96.0.9")
 	status, out, errs := runVIP(t, all, "-plan", "-mode", "nftables")
-	if l := normalizedLines(out); status != 0 || len(l) != 2 || !strings.HasPrefix(l[0], "default/bad 127.0.0.9:80 TCP not served: ") || !strings.Contains(l[1], "TCP reject: ") {
+	if l := normalizedLines(out); status != 0 || len(l) != 2 || !strings.HasPrefix(l[0],
+		"default/bad 127.0.0.9:80 TCP not served: ") || !strings.Contains(l[1], "TCP reject: ") {
 		t.Errorf("status %d, %s%s", status, out, errs)
 	}
 	l := newLab(t)
 	r := start(t, all, "-netns", l.node.Path(), "-counters", "1h")
 	r.expectLines("1 services, 1 addresses with port, 0 endpoints, in nftables mode")
 	for _, line := range r.end(0) {
-		if strings.Contains(line, "default/bad") && !strings.HasSuffix(line, "not served: the service or this address is refused") {
+		if strings.Contains(line, "default/bad") &&
+			!strings.HasSuffix(line, "not served: the service or this address is refused") {
 			t.Error(line)
 		}
 	}
@@ -171,7 +174,8 @@ func TestSignal(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Standard error reports what is not served once, and nothing else.
-	if err := cmd.Wait(); err != nil || strings.Count(errs.String(), "\n") != 1 || !strings.Contains(errs.String(), "not served") {
+	if err := cmd.Wait(); err != nil || strings.Count(errs.String(), "\n") != 1 ||
+		!strings.Contains(errs.String(), "not served") {
 		t.Errorf("after SIGTERM: %v: %s", err, &errs)
 	}
 	if left := l.table(nft.ProxyTable); left != nil {

@@ -16,8 +16,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// TestChooseAsKube runs vip on the final state of each scenario that package service compares with Kubernetes. Loading that
-// state at once must give the same result as the incremental changes.
+// TestChooseAsKube runs vip on the final state of each scenario that package service compares with Kubernetes. Loading
+// that state at once must give the same result as the incremental changes.
 func TestChooseAsKube(t *testing.T) {
 	f, err := os.Open("../../service/testdata/kube-1.37.0.jsonl.gz")
 	if err != nil {
@@ -36,7 +36,8 @@ func TestChooseAsKube(t *testing.T) {
 			Steps []struct {
 				Set    []json.RawMessage
 				Delete string
-				Uses   map[string][]string // by node, service, port and address type: to the VIP, from outside, from inside
+				// By node, service, port and address type: to the VIP, from outside, from inside.
+				Uses map[string][]string
 			}
 		}
 		if err := lines.Decode(&world); errors.Is(err, io.EOF) {
@@ -55,7 +56,8 @@ func TestChooseAsKube(t *testing.T) {
 				if err := json.Unmarshal(o, &head); err != nil {
 					t.Fatal(err)
 				}
-				key := strings.Replace(fmt.Sprint(head.Kind, " ", head.Metadata.Namespace, "/", head.Metadata.Name), " /", " ", 1)
+				key := strings.Replace(fmt.Sprint(head.Kind, " ", head.Metadata.Namespace, "/", head.Metadata.Name),
+					" /", " ", 1)
 				objects[key] = o
 			}
 		}
@@ -83,14 +85,17 @@ func TestChooseAsKube(t *testing.T) {
 					t.Fatal(err)
 				}
 				family := map[bool]string{false: "IPv4", true: "IPv6"}[u.IPv6]
-				got[fmt.Sprint(node, " ", u.Service, " ", u.Port, " ", family)] = [3]choice{u.Cluster, u.Outside, u.Inside}
+				got[fmt.Sprint(node, " ", u.Service, " ", u.Port, " ", family)] = [3]choice{
+					u.Cluster, u.Outside, u.Inside,
+				}
 			}
 		}
 		for at, want := range world.Steps[len(world.Steps)-1].Uses {
 			asked++
 			for i, w := range want {
 				c := got[at][i]
-				if text := strings.Join(append(slices.Clone(c.Endpoints), strings.ToLower(c.None)), " "); strings.TrimSpace(text) != w {
+				text := strings.Join(append(slices.Clone(c.Endpoints), strings.ToLower(c.None)), " ")
+				if strings.TrimSpace(text) != w {
 					t.Errorf("seed %d, %s: %q, in Kubernetes %q", world.Seed, at, text, w)
 				}
 			}

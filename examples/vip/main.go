@@ -1,5 +1,6 @@
 // Vip serves the virtual IPs of services on this machine, from Kubernetes manifests, by nftables or by relaying
-// connections in userspace. With -plan it only prints the endpoints of each address, and with -rules the nftables rules.
+// connections in userspace. With -plan it only prints the endpoints of each address, and with -rules the nftables
+// rules.
 //
 //	kubectl get svc,endpointslices -A -o yaml | vip
 //	go run ./examples/vip -plan examples/vip/testdata
@@ -26,7 +27,8 @@ import (
 
 func main() {
 	// Catch SIGHUP and SIGPIPE too, or a closed terminal or pipe would leave the rules behind.
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGPIPE)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP,
+		syscall.SIGPIPE)
 	code := run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
 	stop()
 	os.Exit(code)
@@ -87,24 +89,28 @@ func parseProxyFlags(args []string, stderr io.Writer) (options, error) {
 	f := flag.NewFlagSet("vip", flag.ContinueOnError)
 	f.SetOutput(stderr)
 	modes := map[string]proxy.Mode{"auto": proxy.Auto, "nftables": proxy.NFTables, "userspace": proxy.Userspace}
-	f.Func("mode", "`how` to carry traffic: nftables, userspace, or auto (default): nftables if available", func(s string) error {
-		mode, ok := modes[s]
-		if !ok {
-			return errors.New("must be auto, nftables or userspace")
-		}
-		c.Mode = mode
-		return nil
-	})
-	f.StringVar(&c.NetNS, "netns", "", "network namespace to work in, a `file` such as /run/netns/x (nftables only; default: this one)")
+	f.Func("mode", "`how` to carry traffic: nftables, userspace, or auto (default): nftables if available",
+		func(s string) error {
+			mode, ok := modes[s]
+			if !ok {
+				return errors.New("must be auto, nftables or userspace")
+			}
+			c.Mode = mode
+			return nil
+		})
+	f.StringVar(&c.NetNS, "netns", "",
+		"network namespace to work in, a `file` such as /run/netns/x (nftables only; default: this one)")
 	f.StringVar(&c.Table, "table", "", "`name` of the nftables table (nftables only; default: clusterparts-proxy)")
-	f.BoolFunc("keep", "leave the rules in the kernel at the end; the next vip of the same table takes them over (nftables only)", func(s string) error {
-		keep, err := strconv.ParseBool(s)
-		c.OnClose = proxy.Remove
-		if keep {
-			c.OnClose = proxy.Keep
-		}
-		return err
-	})
+	f.BoolFunc("keep",
+		"leave the rules in the kernel at the end; the next vip of the same table takes them over (nftables only)",
+		func(s string) error {
+			keep, err := strconv.ParseBool(s)
+			c.OnClose = proxy.Remove
+			if keep {
+				c.OnClose = proxy.Keep
+			}
+			return err
+		})
 	f.StringVar(&c.Node, "node", "", "`name` of this node, for traffic policies and topology hints (default: unknown)")
 	f.StringVar(&c.Zone, "zone", "", "`name` of this node's zone")
 	prefixes := func(name, usage string, to *[]netip.Prefix) {
@@ -114,23 +120,27 @@ func parseProxyFlags(args []string, stderr io.Writer) (options, error) {
 			return err
 		})
 	}
-	f.Func("node-addr", "`address` of this machine at which node ports are served; may be given several times", func(s string) error {
-		a, err := netip.ParseAddr(s)
-		c.NodeAddrs = append(c.NodeAddrs, a)
-		return err
-	})
+	f.Func("node-addr", "`address` of this machine at which node ports are served; may be given several times",
+		func(s string) error {
+			a, err := netip.ParseAddr(s)
+			c.NodeAddrs = append(c.NodeAddrs, a)
+			return err
+		})
 	prefixes("external", "`prefix` of the external IPs that may be served", &c.External)
 	prefixes("inside", "`prefix` of a pod network; other sources are external", &c.Inside)
 	prefixes("pool", "`prefix` to take an address from for each service that has none", &opt.pool)
 	f.BoolVar(&opt.plan, "plan", false, "print the endpoints of each address and exit")
-	f.BoolVar(&opt.rules, "rules", false, "print the nftables rules and their elements without installing them, and exit")
-	f.DurationVar(&opt.counters, "counters", 0, "print the table with connection counts at this `interval`, and on exit")
+	f.BoolVar(&opt.rules, "rules", false,
+		"print the nftables rules and their elements without installing them, and exit")
+	f.DurationVar(&opt.counters, "counters", 0,
+		"print the table with connection counts at this `interval`, and on exit")
 	cli.OutputFlag(f, &opt.json, "an object for each address, and again when it or its connections change")
 	verbose := f.Bool("v", false, "log more to standard error")
 	f.Usage = func() {
-		fmt.Fprint(f.Output(), "usage: vip [flags] [manifest…]\n       vip slices [manifest…]\n       vip choose [-node name] [-zone name] [manifest…]\n\nMakes the addresses of services work on this machine until it is interrupted, and shows them. Reads Services, EndpointSlices,\n"+
-			"Pods and Nodes from files, folders, or standard input as - (the default), and again when files change. slices prints the endpoint slices that it makes of\n"+
-			"Pods for the services, choose the endpoints that a node uses, as JSON lines.\n\n")
+		fmt.Fprint(f.Output(),
+			"usage: vip [flags] [manifest…]\n       vip slices [manifest…]\n       vip choose [-node name] [-zone name] [manifest…]\n\nMakes the addresses of services work on this machine until it is interrupted, and shows them. Reads Services, EndpointSlices,\n"+
+				"Pods and Nodes from files, folders, or standard input as - (the default), and again when files change. slices prints the endpoint slices that it makes of\n"+
+				"Pods for the services, choose the endpoints that a node uses, as JSON lines.\n\n")
 		f.PrintDefaults()
 	}
 	if err := cli.Parse(f, args); err != nil {

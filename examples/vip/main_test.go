@@ -59,7 +59,8 @@ func TestQuery(t *testing.T) {
 		{[]string{"slices"}, `"addresses":["10.0.2.1"]`},
 	} {
 		var out, errs strings.Builder
-		if code := run(t.Context(), c.args, strings.NewReader(world), &out, &errs); code != 0 || errs.Len() > 0 || !strings.Contains(out.String(), c.want) {
+		code := run(t.Context(), c.args, strings.NewReader(world), &out, &errs)
+		if code != 0 || errs.Len() > 0 || !strings.Contains(out.String(), c.want) {
 			t.Errorf("%v: %d, %s%s, want %s", c.args, code, &out, &errs, c.want)
 		}
 	}
@@ -84,9 +85,13 @@ func TestPlan(t *testing.T) {
 		want  []string
 	}{
 		{"", []string{"testdata"}, append([]string{"shop/db has no address: -pool gives it one"}, rest...)},
-		{string(file), []string{"-pool", "10.96.0.10/31", "-pool", "fd00::/120", "-pool", "10.96.7.0/30"}, append([]string{
-			"shop/db 10.96.7.1:5432 TCP 192.0.2.7:5432 25.0 %", "shop/db 10.96.7.1:5432 TCP 192.0.2.8:5432 75.0 %",
-		}, rest...)},
+		{
+			string(file),
+			[]string{"-pool", "10.96.0.10/31", "-pool", "fd00::/120", "-pool", "10.96.7.0/30"},
+			append([]string{
+				"shop/db 10.96.7.1:5432 TCP 192.0.2.7:5432 25.0 %", "shop/db 10.96.7.1:5432 TCP 192.0.2.8:5432 75.0 %",
+			}, rest...),
+		},
 	} {
 		status, out, errs := runVIP(t, c.stdin, append([]string{"-plan"}, c.args...)...)
 		got := normalizedLines(out)
@@ -132,7 +137,8 @@ func TestPlanOfANode(t *testing.T) {
 		"n3": "drop: " + elsewhere,
 	} {
 		status, out, errs := runVIP(t, local, "-plan", "-node", node)
-		if got := normalizedLines(out); status != 0 || errs != "" || len(got) != 2 || got[0] != "shop/near 10.0.0.1:80 TCP "+want ||
+		got := normalizedLines(out)
+		if status != 0 || errs != "" || len(got) != 2 || got[0] != "shop/near 10.0.0.1:80 TCP "+want ||
 			got[1] != "shop/twin 10.0.0.1:80 TCP waiting: in use by service shop/near" {
 			t.Errorf("%s: status %d, %s%s", node, status, out, errs)
 		}
@@ -142,11 +148,14 @@ func TestPlanOfANode(t *testing.T) {
 // Rules can be printed without access to the kernel.
 func TestRules(t *testing.T) {
 	status, out, errs := runVIP(t, "", "-rules", "-pool", "10.96.0.0/24", "testdata")
-	if lines := normalizedLines(out); status != 0 || errs != "" || !slices.Contains(lines, "table inet clusterparts-proxy") ||
-		!slices.Contains(lines, "10.96.0.10 . tcp . 80 . 1 : 10.244.2.7 . 8081") { // its port differs from the first endpoint's
+	lines := normalizedLines(out)
+	if status != 0 || errs != "" || !slices.Contains(lines, "table inet clusterparts-proxy") ||
+		!slices.Contains(lines, "10.96.0.10 . tcp . 80 . 1 : 10.244.2.7 . 8081") {
+		// Its port differs from the first endpoint's.
 		t.Errorf("status %d, %q:\n%s", status, errs, out)
 	}
-	if status, out, errs := runVIP(t, "", "-rules", "-table", "a b", "testdata"); status != 1 || out != "" || !strings.Contains(errs, "Table") {
+	if status, out, errs := runVIP(t, "", "-rules", "-table", "a b", "testdata"); status != 1 || out != "" ||
+		!strings.Contains(errs, "Table") {
 		t.Errorf("status %d, %q, %q", status, out, errs)
 	}
 }
@@ -179,7 +188,8 @@ endpoints: [{addresses: [10.1.0.1], nodeName: n1}]
 		"shop/web 192.0.2.10:30080 TCP from outside drop: " + elsewhere,
 		"shop/web not served: address 203.0.113.1 is outside -external",
 	}
-	if status, out, errs := runVIP(t, published, args...); status != 0 || errs != "" || !slices.Equal(normalizedLines(out), want) {
+	if status, out, errs := runVIP(t, published, args...); status != 0 || errs != "" ||
+		!slices.Equal(normalizedLines(out), want) {
 		t.Errorf("status %d, %s%s", status, out, errs)
 	}
 	status, out, errs := runVIP(t, published, append(args, "-json")...)
@@ -210,12 +220,17 @@ func TestPoolOfBothFamilies(t *testing.T) {
 		ipv4, ipv6   bool
 		status       int
 	}{
-		{"RequireDualStack", pools, true, true, 0}, {"PreferDualStack", pools, true, true, 0}, {"SingleStack", pools, true, false, 0},
-		{"PreferDualStack", "-plan -pool fd00::/120", false, true, 0}, {"RequireDualStack", "-plan -pool fd00::/120", false, false, 1},
+		{"RequireDualStack", pools, true, true, 0},
+		{"PreferDualStack", pools, true, true, 0},
+		{"SingleStack", pools, true, false, 0},
+		{"PreferDualStack", "-plan -pool fd00::/120", false, true, 0},
+		{"RequireDualStack", "-plan -pool fd00::/120", false, false, 1},
 	} {
-		manifest := "kind: Service\napiVersion: v1\nmetadata: {name: web}\nspec: {ipFamilyPolicy: " + c.policy + ", ports: [{port: 80}]}"
+		manifest := "kind: Service\napiVersion: v1\nmetadata: {name: web}\nspec: {ipFamilyPolicy: " + c.policy +
+			", ports: [{port: 80}]}"
 		status, out, errs := runVIP(t, manifest, strings.Fields(c.args)...)
-		if status != c.status || strings.Contains(out, " 10.96.0.") != c.ipv4 || strings.Contains(out, " [fd00::") != c.ipv6 {
+		if status != c.status || strings.Contains(out, " 10.96.0.") != c.ipv4 ||
+			strings.Contains(out, " [fd00::") != c.ipv6 {
 			t.Errorf("%s of %s: status %d, %s%s", c.policy, c.args, status, out, errs)
 		}
 	}
@@ -239,11 +254,13 @@ func TestManifestsChange(t *testing.T) {
 	free.Close()
 	world := func(name, endpoint string) string {
 		_, port, _ := net.SplitHostPort(at)
-		return strings.NewReplacer("near", name, "10.0.0.1", "127.9.0.81", "port: 80}", "port: "+port+"}", "10.1.0.1", endpoint).Replace(
+		return strings.NewReplacer("near", name, "10.0.0.1", "127.9.0.81", "port: 80}",
+			"port: "+port+"}", "10.1.0.1", endpoint).Replace(
 			local[:strings.Index(local, "---")] + local[strings.LastIndex(local, "---"):])
 	}
 	line := func(name, endpoint string) string {
-		return `{"service":"shop/` + name + `","address":"` + at + `","protocol":"TCP","endpoints":[{"address":"` + endpoint +
+		return `{"service":"shop/` + name + `","address":"` + at + `","protocol":"TCP","endpoints":[{"address":"` +
+			endpoint +
 			`:8080","percent":100,"node":"n1"}],"connections":0}`
 	}
 	write(world("web", "10.1.0.1"))
@@ -255,9 +272,11 @@ func TestManifestsChange(t *testing.T) {
 	r.expectLines(line("web", "10.1.0.34"))
 	// A service keeps its address even if a new one sorts before it.
 	write(world("web", "10.1.0.34") + "---" + world("early", "10.1.0.34"))
-	r.expectLines(`{"service":"shop/early","address":"` + at + `","protocol":"TCP","note":"waiting: in use by service shop/web"}`)
+	r.expectLines(`{"service":"shop/early","address":"` + at +
+		`","protocol":"TCP","note":"waiting: in use by service shop/web"}`)
 	write(world("early", "10.1.0.34"))
-	r.expectLines(line("early", "10.1.0.34"), `{"service":"shop/web","address":"`+at+`","protocol":"TCP","note":"gone"}`)
+	r.expectLines(line("early", "10.1.0.34"),
+		`{"service":"shop/web","address":"`+at+`","protocol":"TCP","note":"gone"}`)
 	rest, errs := r.end(0), r.errs.String()
 	if len(rest) > 0 || !strings.Contains(errs, "shop.yaml:2: Service shop/web keeps its last valid version\n") {
 		t.Errorf("%q, %s", rest, errs)
@@ -268,10 +287,12 @@ func TestManifestsChange(t *testing.T) {
 func TestPlanSaysWhy(t *testing.T) {
 	leak.Check(t)
 	slice := func(endpoint string) string {
-		return local[strings.LastIndex(local, "---"):strings.LastIndex(local, "endpoints:")] + "endpoints: [" + endpoint + "]\n"
+		return local[strings.LastIndex(local, "---"):strings.LastIndex(local, "endpoints:")] + "endpoints: [" +
+			endpoint + "]\n"
 	}
 	near := strings.Replace(local[:strings.Index(local, "---")], "internalTrafficPolicy: Local, ", "", 1)
-	const unready, ending = "{addresses: [10.1.0.1], conditions: {ready: false}}", "{addresses: [10.1.0.2], conditions: {ready: false, serving: false, terminating: true}}"
+	const unready, ending = "{addresses: [10.1.0.1], conditions: {ready: false}}",
+		"{addresses: [10.1.0.2], conditions: {ready: false, serving: false, terminating: true}}"
 	for _, c := range []struct{ manifest, want string }{
 		{near, "reject: it has no endpoints"},
 		{near + slice(unready), "reject: its endpoints are not ready"},
@@ -283,16 +304,21 @@ func TestPlanSaysWhy(t *testing.T) {
 		{strings.Replace(near, "ports", "internalTrafficPolicy: Local, ports", 1) + slice("{addresses: [10.1.0.1], nodeName: n1}"), "10.1.0.1:8080 100.0 % on n1"},
 	} {
 		status, out, errs := runVIP(t, c.manifest, "-plan")
-		if got := normalizedLines(out); status != 0 || errs != "" || len(got) != 1 || got[0] != "shop/near 10.0.0.1:80 TCP "+c.want {
+		got := normalizedLines(out)
+		if status != 0 || errs != "" || len(got) != 1 || got[0] != "shop/near 10.0.0.1:80 TCP "+c.want {
 			t.Errorf("status %d, %s%s, want %s", status, out, errs, c.want)
 		}
 	}
 	// A virtual IP takes precedence over another service's external IP, regardless of their names.
-	thief := strings.NewReplacer("near", "a", "10.0.0.1", "10.0.0.2", "ports:", "externalIPs: [10.0.0.1], ports:").Replace(near)
+	thief := strings.NewReplacer("near", "a", "10.0.0.1", "10.0.0.2", "ports:",
+		"externalIPs: [10.0.0.1], ports:").Replace(near)
 	want := []string{
-		"shop/a 10.0.0.2:80 TCP reject: it has no endpoints", "shop/a 10.0.0.1:80 TCP waiting: in use by service shop/near", "shop/near 10.0.0.1:80 TCP reject: it has no endpoints",
+		"shop/a 10.0.0.2:80 TCP reject: it has no endpoints",
+		"shop/a 10.0.0.1:80 TCP waiting: in use by service shop/near",
+		"shop/near 10.0.0.1:80 TCP reject: it has no endpoints",
 	}
-	if status, out, errs := runVIP(t, thief+"---"+near, "-plan", "-external", "10.0.0.0/24"); status != 0 || errs != "" || !slices.Equal(normalizedLines(out), want) {
+	status, out, errs := runVIP(t, thief+"---"+near, "-plan", "-external", "10.0.0.0/24")
+	if status != 0 || errs != "" || !slices.Equal(normalizedLines(out), want) {
 		t.Errorf("status %d, %s%s", status, out, errs)
 	}
 }
@@ -325,7 +351,8 @@ func TestPrintChanges(t *testing.T) {
 		{nil, `{"service":"b","port":"http","note":"gone"}`},
 	} {
 		out.Reset()
-		if err := v.printChanges(c.all); err != nil || strings.ReplaceAll(strings.TrimSpace(out.String()), "\n", " ") != c.want {
+		err := v.printChanges(c.all)
+		if err != nil || strings.ReplaceAll(strings.TrimSpace(out.String()), "\n", " ") != c.want {
 			t.Errorf("%v: %v, %s; want %s", c.all, err, &out, c.want)
 		}
 	}
@@ -333,11 +360,18 @@ func TestPrintChanges(t *testing.T) {
 
 func TestCommandLine(t *testing.T) {
 	for args, want := range map[string]string{
-		"-h": "usage: vip", "help choose": "-zone", "version": "vip ", "completion bash": "-node-addr",
-		"testdata -plan": "shop/web", "testdata -plan -o json": `{"service":"shop/web"`, "-rules testdata -o json": `{"rules":"table inet`,
-		"slices testdata -o json": `"kind":"EndpointSlice"`, "choose testdata -node n1 -o json": `"cluster":`,
+		"-h":                               "usage: vip",
+		"help choose":                      "-zone",
+		"version":                          "vip ",
+		"completion bash":                  "-node-addr",
+		"testdata -plan":                   "shop/web",
+		"testdata -plan -o json":           `{"service":"shop/web"`,
+		"-rules testdata -o json":          `{"rules":"table inet`,
+		"slices testdata -o json":          `"kind":"EndpointSlice"`,
+		"choose testdata -node n1 -o json": `"cluster":`,
 	} {
-		if status, out, errs := runVIP(t, "", strings.Fields(args)...); status != 0 || errs != "" || !strings.Contains(out, want) {
+		status, out, errs := runVIP(t, "", strings.Fields(args)...)
+		if status != 0 || errs != "" || !strings.Contains(out, want) {
 			t.Errorf("vip %s: status %d, %s%s; want %s", args, status, out, errs, want)
 		}
 	}
@@ -365,7 +399,8 @@ metadata: {name: p, labels: {app: b}}
 status: {podIP: "fd10::1", later: 1, conditions: [{type: Ready, status: "True"}]}
 `, "-plan")
 	want := []string{
-		`default/a is left to the proxy "other"`, "default/b [fd96::1]:80 TCP [fd10::1]:80 100.0 % pod p", "default/b [2001:db8::9]:80 TCP [fd10::1]:80 100.0 % pod p",
+		`default/a is left to the proxy "other"`, "default/b [fd96::1]:80 TCP [fd10::1]:80 100.0 % pod p",
+		"default/b [2001:db8::9]:80 TCP [fd10::1]:80 100.0 % pod p",
 	}
 	if status != 0 || !slices.Equal(normalizedLines(out), want) || strings.Count(errs, "status.later") != 1 {
 		t.Errorf("status %d, %s%s", status, out, errs)
@@ -376,7 +411,9 @@ func TestFaults(t *testing.T) {
 	leak.Check(t)
 	const halfBad = "apiVersion: v1\nkind: Service\nmetadata: {name: bad, namespace: shop}\nspec: {prots: []}\n---\n" +
 		"apiVersion: v1\nkind: Service\nmetadata: {name: good, namespace: shop}\nspec: {clusterIP: 10.0.0.5, clusterIPs: [10.0.0.5], ports: [{port: 80}]}\n"
-	if status, out, errs := runVIP(t, halfBad, "-plan"); status != 1 || !strings.Contains(out, "shop/good") || !strings.Contains(errs, "stdin:1: ") || !strings.Contains(errs, "prots") {
+	status, out, errs := runVIP(t, halfBad, "-plan")
+	if status != 1 || !strings.Contains(out, "shop/good") || !strings.Contains(errs, "stdin:1: ") ||
+		!strings.Contains(errs, "prots") {
 		t.Errorf("a bad object beside a good one: status %d, %q, %q", status, out, errs)
 	}
 	for _, c := range []struct {
@@ -399,7 +436,8 @@ func TestFaults(t *testing.T) {
 		{"-mode nftables -netns /run/netns/nonexistent testdata", 1, "/run/netns/nonexistent"},
 		{"-table a/b testdata", 1, "Table"},
 	} {
-		if status, _, errs := runVIP(t, "", strings.Fields(c.args)...); status != c.status || !strings.Contains(errs, c.says) {
+		status, _, errs := runVIP(t, "", strings.Fields(c.args)...)
+		if status != c.status || !strings.Contains(errs, c.says) {
 			t.Errorf("vip %s: status %d, %q; want %d, %q", c.args, status, errs, c.status, c.says)
 		}
 	}
@@ -528,9 +566,12 @@ spec: {clusterIP: 192.0.2.1, clusterIPs: [192.0.2.1], ports: [{port: 80}]}
 	if b, err := io.ReadAll(c); string(b) != "served" {
 		t.Errorf("%q, %v", b, err)
 	}
-	want := []string{"CONNECTIONS ADDRESS PROTOCOL SERVICE PORT ENDPOINTS", "192.0.2.1:80 TCP shop/elsewhere cannot be listened on",
+	want := []string{
+		"CONNECTIONS ADDRESS PROTOCOL SERVICE PORT ENDPOINTS",
+		"192.0.2.1:80 TCP shop/elsewhere cannot be listened on",
 		"1 127.9.0.80:" + front + " TCP shop/web http 127.0.0.1:" + port,
-		"127.9.0.80:" + front + " SCTP shop/web sctp cannot be listened on"}
+		"127.9.0.80:" + front + " SCTP shop/web sctp cannot be listened on",
+	}
 	if got := r.end(0); len(got) < len(want) || !slices.Equal(got[len(got)-len(want):], want) {
 		t.Errorf("at the end %q, want %q", got, want)
 	}
@@ -542,7 +583,8 @@ spec: {clusterIP: 192.0.2.1, clusterIPs: [192.0.2.1], ports: [{port: 80}]}
 
 func TestUnknownNodeIsNamed(t *testing.T) {
 	for node, want := range map[string]bool{"n1": false, "N1": true} {
-		if status, _, errs := runVIP(t, "", "-plan", "-node", node, "testdata"); status != 0 || strings.Contains(errs, "no Node") != want {
+		status, _, errs := runVIP(t, "", "-plan", "-node", node, "testdata")
+		if status != 0 || strings.Contains(errs, "no Node") != want {
 			t.Errorf("%s: status %d, %s", node, status, errs)
 		}
 	}

@@ -48,7 +48,8 @@ func (in *input) faultsError() error {
 
 // loadTracker reads the manifests into a new tracker. It reports invalid objects on stderr and skips them.
 func (in *input) loadTracker(ctx context.Context) (*service.Tracker, error) {
-	all, err := in.Read(ctx, in.opt.proxy.OnClose == proxy.Keep) // an unreadable file must not remove rules that an earlier vip left
+	// An unreadable file must not remove rules that an earlier vip left.
+	all, err := in.Read(ctx, in.opt.proxy.OnClose == proxy.Keep)
 	if err != nil {
 		return nil, err
 	}
@@ -114,7 +115,8 @@ func (in *input) assignVIPs(services []clusterparts.Service) {
 	for _, s := range services {
 		for _, a := range s.VIPs {
 			// Two services may share an address with different ports. A real conflict is reported when they are served.
-			if err := in.pool.TakeAddr(s.Key(), a); err != nil && !errors.Is(err, service.ErrOutside) && !errors.Is(err, service.ErrTaken) {
+			err := in.pool.TakeAddr(s.Key(), a)
+			if err != nil && !errors.Is(err, service.ErrOutside) && !errors.Is(err, service.ErrTaken) {
 				in.Fault(fmt.Errorf("service %s: %w", s.Key(), err))
 			}
 		}
@@ -144,7 +146,8 @@ func (in *input) completeVIPs(s *clusterparts.Service) ([]netip.Addr, error) {
 		switch {
 		case err == nil:
 			vips = append(vips, a)
-		case i == 0 || s.FamilyPolicy != clusterparts.PreferDualStack || !errors.Is(err, service.ErrExhausted) && !errors.Is(err, service.ErrOutside):
+		case i == 0 || s.FamilyPolicy != clusterparts.PreferDualStack ||
+			!errors.Is(err, service.ErrExhausted) && !errors.Is(err, service.ErrOutside):
 			return nil, err
 		}
 	}

@@ -34,22 +34,35 @@ func TestReload(t *testing.T) {
 	}{
 		{"two", is("db", 9), is("web", 1), "db=9 web=1", nil},
 		{"one is refused", is("db", 8), bad, "db=8 web=1", []string{
-			b + ":2: Service default/web: spec.clusterIPs[0]: ", b + ":2: Service default/web: spec.ports[0].port: ", b + ":2: Service default/web keeps its last valid version",
+			b + ":2: Service default/web: spec.clusterIPs[0]: ",
+			b + ":2: Service default/web: spec.ports[0].port: ",
+			b + ":2: Service default/web keeps its last valid version",
 		}},
 		{"its name is refused", is("db", 7), strings.Replace(is("web", 2), "name", "nname", 1), "db=7 web=1", []string{
-			b + ":2: Service: metadata.nname: ", b + ":2: Service: metadata.name: ", "missing objects are kept until all files can be read: Service default/web",
+			b + ":2: Service: metadata.nname: ",
+			b + ":2: Service: metadata.name: ",
+			"missing objects are kept until all files can be read: Service default/web",
 		}},
 		{"mended", is("db", 7), is("web", 2), "db=7 web=2", nil},
-		{"its kind is misspelt", is("db", 7), strings.Replace(is("web", 3), "Service", "Servcie", 1), "db=7 web=2", []string{
-			b + `:2: kind: there is no "Servcie" in v1`, "missing objects are kept until all files can be read: Service default/web",
-		}},
+		{
+			"its kind is misspelt",
+			is("db", 7),
+			strings.Replace(is("web", 3), "Service", "Servcie", 1),
+			"db=7 web=2",
+			[]string{
+				b + `:2: kind: there is no "Servcie" in v1`,
+				"missing objects are kept until all files can be read: Service default/web",
+			},
+		},
 		{"half written", is("db", 6), is("web", 2)[:80] + "\n", "db=6 web=2", []string{b + ":2: yaml: line ", "missing objects are kept until all files can be read"}},
 		{"removed", is("db", 6), "", "db=6", nil},
 		{"in two files", is("db", 6), is("db", 5) + is("web", 1), "db=6 web=1", []string{
 			"Service default/db is in " + a + ":2 and in " + b + ":2: only the one in " + a + ":2 counts",
 		}},
 		{"the first of them is refused", strings.Replace(bad, "web", "db", 1), is("db", 5), "db=6", []string{
-			a + ":2: Service default/db: spec.clusterIPs[0]: ", a + ":2: Service default/db: spec.ports[0].port: ", a + ":2: Service default/db keeps its last valid version",
+			a + ":2: Service default/db: spec.clusterIPs[0]: ",
+			a + ":2: Service default/db: spec.ports[0].port: ",
+			a + ":2: Service default/db keeps its last valid version",
 			"Service default/db is in " + a + ":2 and in " + b + ":2: only the one in " + a + ":2 counts",
 		}},
 		{"mended, and the second has gone", is("db", 6), "", "db=6", nil},
@@ -84,7 +97,9 @@ func TestReload(t *testing.T) {
 		if errs.Len() == 0 {
 			said = nil
 		}
-		if got != c.want || !slices.EqualFunc(said, c.says, func(l, want string) bool { return strings.HasPrefix(l, "vip: "+want) }) {
+		if got != c.want || !slices.EqualFunc(said, c.says, func(l, want string) bool {
+			return strings.HasPrefix(l, "vip: "+want)
+		}) {
 			t.Errorf("%s: %s, want %s; said %q", c.what, got, c.want, said)
 		}
 	}

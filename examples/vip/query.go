@@ -30,8 +30,8 @@ type choice struct {
 	None      string   `json:"none,omitempty"` // Drop or Reject, if there are no endpoints
 }
 
-// queries are the subcommands, which print JSON lines: "slices" for the endpoint slices derived from pods, and "choose" for
-// the endpoints that a node uses.
+// queries are the subcommands, which print JSON lines: "slices" for the endpoint slices derived from pods, and "choose"
+// for the endpoints that a node uses.
 var queries = []string{"slices", "choose"}
 
 // parseQueryFlags parses the name of a query and its arguments.
@@ -95,7 +95,15 @@ func printChoices(ctx context.Context, tracker *service.Tracker, opt options, st
 					}
 					return c
 				}
-				if err := out.Encode(portChoices{key, p.Name, ipv6, from(clusterparts.ToVIP), from(clusterparts.FromOutside), from(clusterparts.FromInside)}); err != nil {
+				err := out.Encode(portChoices{
+					key,
+					p.Name,
+					ipv6,
+					from(clusterparts.ToVIP),
+					from(clusterparts.FromOutside),
+					from(clusterparts.FromInside),
+				})
+				if err != nil {
 					return err
 				}
 			}

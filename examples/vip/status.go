@@ -17,8 +17,8 @@ import (
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
-// screen coordinates standard error with a table that is redrawn in place. Messages go above the table, so that the next
-// redraw does not erase them.
+// screen coordinates standard error with a table that is redrawn in place. Messages go above the table, so that the
+// next redraw does not erase them.
 type screen struct {
 	out, errs io.Writer
 
@@ -102,9 +102,11 @@ func (v *statusView) showStatus(ctx context.Context, tracker *service.Tracker) e
 func (v *statusView) formatTable(all []frontend) (string, error) {
 	var text bytes.Buffer
 	st := v.vips.Stats()
-	fmt.Fprintf(&text, "%d services, %d addresses with port, %d endpoints, in %v mode\n", st.Services, st.Fronts, st.Endpoints, st.Mode)
+	fmt.Fprintf(&text, "%d services, %d addresses with port, %d endpoints, in %v mode\n",
+		st.Services, st.Fronts, st.Endpoints, st.Mode)
 	if st.Missing > 0 {
-		fmt.Fprintf(&text, "%d cannot be listened on: userspace mode needs local addresses and free ports\n", st.Missing)
+		fmt.Fprintf(&text, "%d cannot be listened on: userspace mode needs local addresses and free ports\n",
+			st.Missing)
 	}
 	w := tabwriter.NewWriter(&text, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "CONNECTIONS\tADDRESS\tPROTOCOL\tSERVICE\tPORT\tENDPOINTS")
@@ -122,7 +124,8 @@ func (v *statusView) formatTable(all []frontend) (string, error) {
 		for _, e := range f.Endpoints {
 			to += e.Address.String() + " "
 		}
-		fmt.Fprintf(w, "%s\t%v\t%s%s\t%s\t%s\t%s\n", count, f.Address, f.Protocol, f.describeSources(), f.Service, f.Port, strings.TrimSpace(to))
+		fmt.Fprintf(w, "%s\t%v\t%s%s\t%s\t%s\t%s\n", count, f.Address, f.Protocol, f.describeSources(), f.Service,
+			f.Port, strings.TrimSpace(to))
 	}
 	err := w.Flush()
 	return text.String(), err

@@ -16,8 +16,9 @@ import (
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
-// bootScript is the first process of a box. Its arguments are the host name and the hierarchies of cgroups of version 1. It leaves out
-// the version 2 of a hybrid machine, which crun refuses. Kubelet sets the sysctls for the whole machine, so a box has copies of them.
+// bootScript is the first process of a box. Its arguments are the host name and the hierarchies of cgroups of version
+// 1. It leaves out the version 2 of a hybrid machine, which crun refuses. Kubelet sets the sysctls for the whole
+// machine, so a box has copies of them.
 const bootScript = `set -e
 mount -t proc proc /proc
 echo "$1" >/proc/sys/kernel/hostname
@@ -56,7 +57,8 @@ type Box struct {
 	close   func() error
 }
 
-// Open boots a box on a network namespace, which must outlive it. The error matches os.ErrPermission for another user than root.
+// Open boots a box on a network namespace, which must outlive it. The error matches os.ErrPermission for another user
+// than root.
 func Open(hostname string, net *netns.NS) (_ *Box, err error) {
 	if ids, _ := os.ReadFile("/proc/self/uid_map"); os.Geteuid() != 0 || !strings.Contains(string(ids), "4294967295") {
 		return nil, fmt.Errorf("box: it needs the machine's root: %w", os.ErrPermission)
@@ -72,8 +74,14 @@ func Open(hostname string, net *netns.NS) (_ *Box, err error) {
 		return nil, err
 	}
 	// The namespace of cgroups begins where the process is, so it is made after the move.
-	first := exec.Command("sh", append([]string{"-c", `read _ && exec unshare --cgroup sh -c "$0" boot "$@"`, bootScript, hostname}, b.cgroup.hierarchies()...)...)
-	first.SysProcAttr = &syscall.SysProcAttr{Cloneflags: namespaces &^ unix.CLONE_NEWNS, Unshareflags: unix.CLONE_NEWNS, PidFD: &b.pidfd}
+	first := exec.Command("sh", append([]string{
+		"-c", `read _ && exec unshare --cgroup sh -c "$0" boot "$@"`, bootScript, hostname,
+	}, b.cgroup.hierarchies()...)...)
+	first.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags:   namespaces &^ unix.CLONE_NEWNS,
+		Unshareflags: unix.CLONE_NEWNS,
+		PidFD:        &b.pidfd,
+	}
 	power, err1 := first.StdinPipe()
 	console, err2 := first.StdoutPipe()
 	first.Stderr = first.Stdout
@@ -106,7 +114,8 @@ func (b *Box) Start(cmd *exec.Cmd) (*Process, error) {
 	}
 	defer gate.Close()
 	defer opener.Close()
-	cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", `read _ <&3 && exec "$@" 3<&-`, "sh", cmd.Path}, cmd.Args[1:]...)
+	cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", `read _ <&3 && exec "$@" 3<&-`, "sh", cmd.Path},
+		cmd.Args[1:]...)
 	cmd.ExtraFiles = []*os.File{gate}
 	err = b.net.Do(func() error { // on a thread that is thrown away
 		if err := unix.Unshare(unix.CLONE_FS); err != nil {

@@ -27,7 +27,8 @@ func TestBoxIsAMachineOfItsOwnAndLeavesNothing(t *testing.T) {
 	const script = `cd /proc; cat sys/kernel/hostname 1/comm; ls /sys/class/net/lo/mtu; cut -d: -f3 self/cgroup | sort -u | tail -n 1; cat sys/kernel/random/boot_id`
 	said, err := b.Run("sh", "-c", script)
 	own, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	if id, ok := strings.CutPrefix(said, "one\nsh\n/sys/class/net/lo/mtu\n/programs\n"); err != nil || !ok || id == string(own) || len(id) != len(own) {
+	id, ok := strings.CutPrefix(said, "one\nsh\n/sys/class/net/lo/mtu\n/programs\n")
+	if err != nil || !ok || id == string(own) || len(id) != len(own) {
 		t.Errorf("it says %q, %v", said, err)
 	}
 	p, err := b.Start(exec.Command("sleep", "600"))

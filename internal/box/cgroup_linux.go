@@ -18,7 +18,8 @@ import (
 
 const (
 	cgroupRoot = "/sys/fs/cgroup"
-	programs   = "programs" // the child in which a box's programs begin, since in version 2 only an empty cgroup passes controllers on
+	// The child in which a box's programs begin, since in version 2 only an empty cgroup passes controllers on.
+	programs = "programs"
 )
 
 // cgroup has a box's directory for each hierarchy, by the names of its controllers. Version 2 has the empty name.
@@ -34,7 +35,8 @@ func (c *cgroup) make() error {
 	*c = cgroup{}
 	for line := range strings.Lines(string(own)) {
 		fields := strings.SplitN(strings.TrimSpace(line), ":", 3)
-		if names := fields[1]; stat.Type == unix.CGROUP2_SUPER_MAGIC { // the caller's own has processes, and so no controllers to give
+		if names := fields[1]; stat.Type == unix.CGROUP2_SUPER_MAGIC {
+			// The caller's own has processes, and so no controllers to give.
 			(*c)[""] = filepath.Join(cgroupRoot, name)
 		} else if names != "" {
 			(*c)[names] = filepath.Join(cgroupRoot, strings.TrimPrefix(names, "name="), fields[2], name)
@@ -50,7 +52,8 @@ func (c *cgroup) make() error {
 
 func makeCgroup(dir string) error {
 	err := os.Mkdir(dir, 0o755)
-	for _, file := range []string{"cpuset.cpus", "cpuset.mems"} { // without them, a cpuset of version 1 takes no process
+	for _, file := range []string{"cpuset.cpus", "cpuset.mems"} {
+		// Without them, a cpuset of version 1 takes no process.
 		if parents, _ := os.ReadFile(filepath.Join(dir, "..", file)); err == nil && len(parents) > 1 {
 			err = os.WriteFile(filepath.Join(dir, file), parents, 0)
 		}
@@ -106,7 +109,8 @@ func (c cgroup) remove() (errs error) {
 	for _, top := range c {
 		for _, dir := range slices.Backward(tree(top)) {
 			err := os.Remove(dir)
-			for ; errors.Is(err, unix.EBUSY) && time.Now().Before(deadline); err = os.Remove(dir) { // a process has yet to leave it
+			for ; errors.Is(err, unix.EBUSY) && time.Now().Before(deadline); err = os.Remove(dir) {
+				// A process has yet to leave it.
 				time.Sleep(10 * time.Millisecond)
 			}
 			errs = errors.Join(errs, err)

@@ -27,7 +27,8 @@ func (s Set) Has(number int) bool { return s&(1<<number) != 0 }
 // Names returns those of all capabilities, without "CAP_", by their numbers.
 func Names() []string { return strings.Fields(names) }
 
-// Parse returns those that are named one by one, whether "ALL" is among the names, and the unknown ones. Case and "CAP_" do not matter.
+// Parse returns those that are named one by one, whether "ALL" is among the names, and the unknown ones. Case and
+// "CAP_" do not matter.
 func Parse(list []string) (set Set, all bool, unknown []string) {
 	known := Names()
 	for _, name := range list {

@@ -73,8 +73,8 @@ func (a *Authority) Pool() *x509.CertPool {
 	return p
 }
 
-// Issue creates a certificate and key for server and client use. name becomes the common name and a DNS name; hosts are IP
-// addresses and further DNS names. A negative life gives an expired certificate.
+// Issue creates a certificate and key for server and client use. name becomes the common name and a DNS name; hosts are
+// IP addresses and further DNS names. A negative life gives an expired certificate.
 func (a *Authority) Issue(name string, life time.Duration, hosts ...string) (cert, key []byte, err error) {
 	k, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

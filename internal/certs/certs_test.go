@@ -52,7 +52,8 @@ func TestIssue(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, role := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
-			if _, err := pair.Leaf.Verify(x509.VerifyOptions{Roots: a.Pool(), KeyUsages: []x509.ExtKeyUsage{role}}); err != nil {
+			_, err := pair.Leaf.Verify(x509.VerifyOptions{Roots: a.Pool(), KeyUsages: []x509.ExtKeyUsage{role}})
+			if err != nil {
 				t.Error(err)
 			}
 		}
@@ -191,7 +192,8 @@ func TestLoadExpired(t *testing.T) {
 			}
 		}
 		var log bytes.Buffer
-		if _, err := certs.Load(path("crt"), path("key"), path("ca"), slog.New(slog.NewTextHandler(&log, nil))); err != nil {
+		_, err = certs.Load(path("crt"), path("key"), path("ca"), slog.New(slog.NewTextHandler(&log, nil)))
+		if err != nil {
 			t.Error(err)
 		}
 		if n := strings.Count(log.String(), "not valid now"); n != warnings {
@@ -214,12 +216,20 @@ func TestBadUsage(t *testing.T) {
 		{nil, ""}, {[]x509.ExtKeyUsage{server, client}, ""}, {[]x509.ExtKeyUsage{x509.ExtKeyUsageAny}, ""},
 		{[]x509.ExtKeyUsage{server}, "not for clients"}, {[]x509.ExtKeyUsage{client}, "not for servers"},
 	} {
-		x := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "n"}, NotAfter: time.Now().Add(time.Hour), ExtKeyUsage: c.usage}
+		x := &x509.Certificate{
+			SerialNumber: big.NewInt(1),
+			Subject:      pkix.Name{CommonName: "n"},
+			NotAfter:     time.Now().Add(time.Hour),
+			ExtKeyUsage:  c.usage,
+		}
 		der, err := x509.CreateCertificate(rand.Reader, x, x, pub, key)
 		if err != nil {
 			t.Fatal(err)
 		}
-		cfg := &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}, RootCAs: x509.NewCertPool()}
+		cfg := &tls.Config{
+			Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}},
+			RootCAs:      x509.NewCertPool(),
+		}
 		if got := certs.Bad(cfg, "n"); (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
 			t.Errorf("usage %v: %q, want %q", c.usage, got, c.want)
 		}
@@ -234,12 +244,22 @@ func TestLoadFails(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, b := range map[string][]byte{"ca": capem, "cakey": cakey, "crt": cert, "key": key, "empty": nil, "text": []byte("hello")} {
+	for name, b := range map[string][]byte{
+		"ca":    capem,
+		"cakey": cakey,
+		"crt":   cert,
+		"key":   key,
+		"empty": nil,
+		"text":  []byte("hello"),
+	} {
 		if err := os.WriteFile(path(name), b, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for _, c := range [][3]string{{"none", "key", "ca"}, {"crt", "none", "ca"}, {"crt", "key", "none"}, {"crt", "cakey", "ca"}, {"crt", "key", "empty"}, {"crt", "key", "text"}, {"crt", "key", "key"}} {
+	for _, c := range [][3]string{
+		{"none", "key", "ca"}, {"crt", "none", "ca"}, {"crt", "key", "none"}, {"crt", "cakey", "ca"},
+		{"crt", "key", "empty"}, {"crt", "key", "text"}, {"crt", "key", "key"},
+	} {
 		if _, err := certs.Load(path(c[0]), path(c[1]), path(c[2]), nil); err == nil {
 			t.Errorf("%q were loaded", c)
 		}

@@ -73,13 +73,18 @@ func Mutual(cfg *tls.Config) *tls.Config {
 	return c
 }
 
-// Dialling returns a client configuration. Like a server, it consults GetConfigForClient, so that the certificate and the
-// authorities can be replaced at run time.
+// Dialling returns a client configuration. Like a server, it consults GetConfigForClient, so that the certificate and
+// the authorities can be replaced at run time.
 func Dialling(cfg *tls.Config, nc net.Conn, name string) (*tls.Config, error) {
 	hello := &tls.ClientHelloInfo{
-		Conn: nc, ServerName: name, SupportedVersions: []uint16{tls.VersionTLS13}, CipherSuites: []uint16{tls.TLS_AES_128_GCM_SHA256},
-		SignatureSchemes: []tls.SignatureScheme{tls.ECDSAWithP256AndSHA256, tls.ECDSAWithP384AndSHA384, tls.ECDSAWithP521AndSHA512,
-			tls.Ed25519, tls.PSSWithSHA256, tls.PSSWithSHA384, tls.PSSWithSHA512},
+		Conn:              nc,
+		ServerName:        name,
+		SupportedVersions: []uint16{tls.VersionTLS13},
+		CipherSuites:      []uint16{tls.TLS_AES_128_GCM_SHA256},
+		SignatureSchemes: []tls.SignatureScheme{
+			tls.ECDSAWithP256AndSHA256, tls.ECDSAWithP384AndSHA384, tls.ECDSAWithP521AndSHA512,
+			tls.Ed25519, tls.PSSWithSHA256, tls.PSSWithSHA384, tls.PSSWithSHA512,
+		},
 		SupportedCurves: []tls.CurveID{tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521},
 	}
 	if cfg.GetConfigForClient != nil {

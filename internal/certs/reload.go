@@ -34,8 +34,8 @@ type loadedFiles struct {
 // reloadInterval is the minimum time between two reads of the files.
 const reloadInterval = time.Second
 
-// Load reads a certificate, its key and the trusted authorities from PEM files, and returns a mutual TLS configuration for
-// server and client use. Its GetConfigForClient rereads the files, at most once a second.
+// Load reads a certificate, its key and the trusted authorities from PEM files, and returns a mutual TLS configuration
+// for server and client use. Its GetConfigForClient rereads the files, at most once a second.
 func Load(cert, key, ca string, log *slog.Logger) (*tls.Config, error) {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
@@ -116,8 +116,12 @@ func (f *reloader) readPEMFiles(old *loadedFiles) (*loadedFiles, error) {
 		return nil, fmt.Errorf("certs: %s: %w", f.paths[2], err)
 	}
 	c.tls = &tls.Config{
-		Certificates: []tls.Certificate{pair}, RootCAs: pool, ClientCAs: pool, ClientAuth: tls.RequireAndVerifyClientCert,
-		MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, // each handshake verifies anew
+		Certificates:           []tls.Certificate{pair},
+		RootCAs:                pool,
+		ClientCAs:              pool,
+		ClientAuth:             tls.RequireAndVerifyClientCert,
+		MinVersion:             tls.VersionTLS13,
+		SessionTicketsDisabled: true, // each handshake verifies anew
 	}
 	return c, nil
 }

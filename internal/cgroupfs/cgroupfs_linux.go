@@ -103,8 +103,8 @@ func (d Dir) PIDs() (pids []int) {
 // Add moves a process into the cgroup.
 func (d Dir) Add(pid int) error { return d.Write("cgroup.procs", strconv.Itoa(pid)) }
 
-// HasProcesses is about those that keep a cgroup of version 2 from giving controllers to its children. The kernel would refuse only
-// memory, and for the other two turn the cgroup into one for threads.
+// HasProcesses is about those that keep a cgroup of version 2 from giving controllers to its children. The kernel would
+// refuse only memory, and for the other two turn the cgroup into one for threads.
 func (d Dir) HasProcesses() bool { return !d.IsRoot() && len(d.Words("cgroup.procs")) > 0 }
 
 // Vacate moves such processes into the child "node". They may fork meanwhile.
@@ -127,7 +127,8 @@ func (d Dir) WasOOMKilled() bool {
 	return d.Sum("memory.events", "oom_kill") > 0 || d.Sum("memory.oom_control", "oom_kill") > 0 // versions 2 and 1
 }
 
-// Destroy kills the processes of the cgroup and of those within it, and removes them all. It fails until the processes have ended.
+// Destroy kills the processes of the cgroup and of those within it, and removes them all. It fails until the processes
+// have ended.
 func (d Dir) Destroy() error {
 	if err := unix.Rmdir(string(d)); err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil

@@ -1,2 +1,3 @@
-// Package cgroupfs reads, writes and removes the directory of one cgroup, for the runners of processes and of containers.
+// Package cgroupfs reads, writes and removes the directory of one cgroup, for the runners of processes and of
+// containers.
 package cgroupfs

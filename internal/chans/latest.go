@@ -5,7 +5,8 @@ import (
 	"sync"
 )
 
-// Latest holds a value that comes and goes, such as a connection. The zero value holds none. It is safe for concurrent use.
+// Latest holds a value that comes and goes, such as a connection. The zero value holds none. It is safe for concurrent
+// use.
 type Latest[T comparable] struct {
 	mu      sync.Mutex
 	value   T

@@ -29,8 +29,8 @@ type Config struct {
 	NetNS string // path of a network namespace; empty: that of the calling thread
 }
 
-// Conn reads and changes the connection tracking table of one network namespace. It is safe for concurrent use. Contexts are
-// checked between messages.
+// Conn reads and changes the connection tracking table of one network namespace. It is safe for concurrent use.
+// Contexts are checked between messages.
 type Conn struct{ nl *netlink.Conn }
 
 // Open opens a socket; it changes nothing.
@@ -86,7 +86,12 @@ func (f *Filter) filterFlags() (orig, reply uint32) {
 		for _, b := range []struct {
 			on  bool
 			bit uint32
-		}{{src.Addr().IsValid(), filterSrc}, {dst.Addr().IsValid(), filterDst}, {src.Port() != 0, filterSrcPort}, {dst.Port() != 0, filterDstPort}} {
+		}{
+			{src.Addr().IsValid(), filterSrc},
+			{dst.Addr().IsValid(), filterDst},
+			{src.Port() != 0, filterSrcPort},
+			{dst.Port() != 0, filterDstPort},
+		} {
 			if b.on {
 				l |= b.bit
 			}
@@ -117,15 +122,16 @@ func (f *Filter) addressFamily() byte {
 
 func (f *Filter) matchesFlow(fl *Flow) bool {
 	one := func(want, have netip.AddrPort) bool {
-		return (!want.Addr().IsValid() || want.Addr() == have.Addr()) && (want.Port() == 0 || want.Port() == have.Port())
+		return (!want.Addr().IsValid() || want.Addr() == have.Addr()) &&
+			(want.Port() == 0 || want.Port() == have.Port())
 	}
 	return (f.Proto == 0 || f.Proto == fl.Orig.Proto) && one(f.Src, fl.Orig.Src) && one(f.Dst, fl.Orig.Dst) &&
 		one(f.Reply.Src, fl.Reply.Src) && one(f.Reply.Dst, fl.Reply.Dst) && fl.Mark&f.MarkMask == f.Mark&f.MarkMask &&
 		fl.Status&f.StatusMask == f.Status&f.StatusMask
 }
 
-// Flows lists the flows that match f. A filter on ports needs a Proto. The kernel filters (since Linux 5.8; IPv6 only by
-// protocol and ports), but still walks the whole table, so batch events instead of listing for each.
+// Flows lists the flows that match f. A filter on ports needs a Proto. The kernel filters (since Linux 5.8; IPv6 only
+// by protocol and ports), but still walks the whole table, so batch events instead of listing for each.
 func (c *Conn) Flows(ctx context.Context, f Filter) ([]Flow, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -133,8 +139,8 @@ func (c *Conn) Flows(ctx context.Context, f Filter) ([]Flow, error) {
 	e := newAttrEncoder()
 	orig, reply := f.filterFlags()
 	if f.addressFamily() == familyIPv6 {
-		// Linux, at least up to 6.18, inverts the comparison of IPv6 addresses (ctnetlink_filter_match_tuple), so they are
-		// left to matchesFlow.
+		// Linux, at least up to 6.18, inverts the comparison of IPv6 addresses (ctnetlink_filter_match_tuple), so they
+		// are left to matchesFlow.
 		orig, reply = orig&^(filterSrc|filterDst), reply&^(filterSrc|filterDst)
 	}
 	if orig|reply != 0 {
@@ -187,8 +193,8 @@ func (c *Conn) Flows(ctx context.Context, f Filter) ([]Flow, error) {
 	return out, nil
 }
 
-// Delete deletes a flow's entry. A missing entry is not an error. Pass the Flow as it was listed: its ID protects a newer
-// entry with the same tuple.
+// Delete deletes a flow's entry. A missing entry is not an error. Pass the Flow as it was listed: its ID protects a
+// newer entry with the same tuple.
 func (c *Conn) Delete(ctx context.Context, f Flow) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -231,7 +237,9 @@ func newAttrEncoder() *netlink.AttributeEncoder {
 	return e
 }
 
-func (c *Conn) executeRequest(typ int, flags netlink.HeaderFlags, family byte, e *netlink.AttributeEncoder) ([]netlink.Message, error) {
+func (c *Conn) executeRequest(
+	typ int, flags netlink.HeaderFlags, family byte, e *netlink.AttributeEncoder,
+) ([]netlink.Message, error) {
 	body, err := e.Encode()
 	if err != nil {
 		return nil, err

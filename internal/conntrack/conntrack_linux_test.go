@@ -33,8 +33,16 @@ func host(t *testing.T) *nstest.Host {
 		Name: "out", Type: nft.Filter, Hook: nft.Output,
 		Rules: []nft.Rule{
 			{ID: "track", Exprs: []nft.Expr{nft.LoadCt(nft.CtState, nft.R0), nft.Count}},
-			{ID: "log", Exprs: []nft.Expr{nft.LoadMeta(nft.L4Proto, nft.R0), nft.Compare(nft.Eq, nft.R0, "\x11"), nft.DstPort(nft.R1),
-				nft.Compare(nft.Eq, nft.R1, nft.U16(9)), nft.LogPacket(7, "nine", 64)}},
+			{
+				ID: "log",
+				Exprs: []nft.Expr{
+					nft.LoadMeta(nft.L4Proto, nft.R0),
+					nft.Compare(nft.Eq, nft.R0, "\x11"),
+					nft.DstPort(nft.R1),
+					nft.Compare(nft.Eq, nft.R1, nft.U16(9)),
+					nft.LogPacket(7, "nine", 64),
+				},
+			},
 		},
 	}}})
 	if err != nil {
@@ -90,7 +98,8 @@ func TestFlows(t *testing.T) {
 			var got []conntrack.Tuple
 			for _, f := range fs {
 				got = append(got, f.Orig)
-				if f.Reply.Src != f.Orig.Dst || f.Reply.Dst != f.Orig.Src || f.ID == 0 || f.Timeout <= 0 || f.Status&conntrack.Confirmed == 0 {
+				if f.Reply.Src != f.Orig.Dst || f.Reply.Dst != f.Orig.Src || f.ID == 0 || f.Timeout <= 0 ||
+					f.Status&conntrack.Confirmed == 0 {
 					t.Errorf("%s: a flow is not as it should be: %+v", what, f)
 				}
 			}
@@ -153,7 +162,10 @@ func TestLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	if _, err := conntrack.OpenLog(conntrack.LogConfig{NetNS: h.Path(), Group: 7}); !errors.Is(err, conntrack.ErrGroupInUse) {
+	if _, err := conntrack.OpenLog(conntrack.LogConfig{
+		NetNS: h.Path(),
+		Group: 7,
+	}); !errors.Is(err, conntrack.ErrGroupInUse) {
 		t.Errorf("a second receiver of a group: %v", err)
 	}
 	for _, ip := range []string{"127.0.0.1", "[::1]"} {
@@ -166,7 +178,8 @@ func TestLog(t *testing.T) {
 			t.Fatalf("got %d packets, %v", len(ps), err)
 		}
 		tuple, ok := ps[0].Tuple()
-		if want := (conntrack.Tuple{Proto: conntrack.UDP, Src: from, Dst: dst}); !ok || tuple != want || ps[0].Prefix != "nine" || ps[0].Out == 0 {
+		want := (conntrack.Tuple{Proto: conntrack.UDP, Src: from, Dst: dst})
+		if !ok || tuple != want || ps[0].Prefix != "nine" || ps[0].Out == 0 {
 			t.Errorf("got %v %v %+v, want %v", tuple, ok, ps[0], want)
 		}
 	}

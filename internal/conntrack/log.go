@@ -65,8 +65,8 @@ const (
 // ErrGroupInUse means that another socket is bound to the nflog group.
 var ErrGroupInUse = errors.New("conntrack: the log group is in use")
 
-// OpenLog binds to an nflog group. The kernel batches packets for up to 10 ms, so that a flood takes few messages. The error
-// may match ErrGroupInUse or os.ErrPermission.
+// OpenLog binds to an nflog group. The kernel batches packets for up to 10 ms, so that a flood takes few messages. The
+// error may match ErrGroupInUse or os.ErrPermission.
 func OpenLog(cfg LogConfig) (*Log, error) {
 	nl, err := dialNetfilter(cfg.NetNS)
 	if err != nil {
@@ -134,7 +134,8 @@ func (l *Log) configureGroup(typ uint16, data []byte) error {
 
 // Close unbinds the group and unblocks Receive. It may be called more than once.
 func (l *Log) Close() error {
-	// A child process has a copy of the socket between fork and exec, so closing alone may leave the group bound for a moment.
+	// A child process has a copy of the socket between fork and exec, so closing alone may leave the group bound for a
+	// moment.
 	_, _ = l.sendConfig(cfgCmd, []byte{cmdUnbind}, 0)
 	return l.nl.Close()
 }

@@ -19,7 +19,9 @@ func (c *Conn) AllFlows(ctx context.Context) (flows []Flow, err error) {
 //
 // Deleting the entry instead would not end a TCP connection: the next reply would create a new entry in the opposite
 // direction, which the rules may allow.
-func (c *Conn) MarkRevoked(ctx context.Context, flows []Flow, bit uint32, revoked func(Flow) bool) (marked uint64, err error) {
+func (c *Conn) MarkRevoked(
+	ctx context.Context, flows []Flow, bit uint32, revoked func(Flow) bool,
+) (marked uint64, err error) {
 	for _, f := range flows {
 		mark := uint32(0)
 		if revoked(f) {

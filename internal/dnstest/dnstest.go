@@ -1,5 +1,5 @@
-// Package dnstest checks a server against Kubernetes' DNS specification 1.1.0 (kubernetes/dns, docs/specification.md). Only
-// tests import it.
+// Package dnstest checks a server against Kubernetes' DNS specification 1.1.0 (kubernetes/dns, docs/specification.md).
+// Only tests import it.
 package dnstest
 
 import (
@@ -16,8 +16,8 @@ import (
 	mdns "github.com/miekg/dns"
 )
 
-// cases were written from the text of the specification, and hold for CoreDNS 1.15.0 too. Records are patterns: "*" stands for
-// any one field.
+// cases were written from the text of the specification, and hold for CoreDNS 1.15.0 too. Records are patterns: "*"
+// stands for any one field.
 //
 //go:embed spec_cases.json
 var cases []byte
@@ -71,7 +71,12 @@ func (c specCluster) toServices() []clusterparts.Service {
 		}
 		for _, e := range s.Endpoints {
 			ready := e.Ready == nil || *e.Ready
-			ep := clusterparts.Endpoint{Addr: e.IP, Hostname: e.Hostname, Ready: ready || s.PublishNotReady, Serving: ready}
+			ep := clusterparts.Endpoint{
+				Addr:     e.IP,
+				Hostname: e.Hostname,
+				Ready:    ready || s.PublishNotReady,
+				Serving:  ready,
+			}
 			if e.IP.Is4() {
 				slices4.Endpoints = append(slices4.Endpoints, ep)
 			} else {
@@ -85,7 +90,10 @@ func (c specCluster) toServices() []clusterparts.Service {
 }
 
 // CheckSpecification runs all cases. serve must start a server for the given zone and services, and return its address.
-func CheckSpecification(t *testing.T, serve func(t *testing.T, origin string, reverse []netip.Prefix, services []clusterparts.Service) string) {
+func CheckSpecification(
+	t *testing.T,
+	serve func(t *testing.T, origin string, reverse []netip.Prefix, services []clusterparts.Service) string,
+) {
 	var file specFile
 	if err := json.Unmarshal(cases, &file); err != nil {
 		t.Fatal(err)

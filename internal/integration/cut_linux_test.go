@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy/zones"
 )
 
-// A flow revoked by network policy stays revoked when the zone firewall, which allows it, re-evaluates all flows, and vice
-// versa.
+// A flow revoked by network policy stays revoked when the zone firewall, which allows it, re-evaluates all flows, and
+// vice versa.
 func TestCutApart(t *testing.T) {
 	leak.Check(t)
 	s := newTestNode(t)

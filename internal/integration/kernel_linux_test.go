@@ -28,8 +28,8 @@ import (
 
 func TestMain(m *testing.M) { nstest.Main(m) }
 
-// The node has pods web, client and cron, an office and the world, each behind an interface of its name. Zones let nobody in
-// from the world but by the node port; policy lets only the client and the world reach web.
+// The node has pods web, client and cron, an office and the world, each behind an interface of its name. Zones let
+// nobody in from the world but by the node port; policy lets only the client and the world reach web.
 const (
 	table = `
 zone      trust  members
@@ -53,7 +53,10 @@ var (
 
 func init() {
 	for i, name := range []string{"world", "web", "client", "cron", "office"} {
-		addrs[name] = [2]netip.Addr{netip.MustParseAddr(fmt.Sprintf("10.1.%d.2", i)), netip.MustParseAddr(fmt.Sprintf("fd00:1:%d::2", i))}
+		addrs[name] = [2]netip.Addr{
+			netip.MustParseAddr(fmt.Sprintf("10.1.%d.2", i)),
+			netip.MustParseAddr(fmt.Sprintf("fd00:1:%d::2", i)),
+		}
 	}
 }
 
@@ -72,21 +75,41 @@ func policies() (*netpolicy.Policies, error) {
 	w := netpolicy.World{Namespaces: []clusterparts.Namespace{{Name: "n"}}}
 	for _, name := range []string{"web", "client", "cron"} {
 		a := addrs[name]
-		w.Pods = append(w.Pods, clusterparts.Pod{Namespace: "n", Name: name, Node: "node", Labels: clusterparts.Labels{"app": name}, Addrs: a[:]})
+		w.Pods = append(w.Pods, clusterparts.Pod{
+			Namespace: "n",
+			Name:      name,
+			Node:      "node",
+			Labels:    clusterparts.Labels{"app": name},
+			Addrs:     a[:],
+		})
 	}
 	peers := []netpolicy.Peer{{Pods: app("client")}}
 	for _, a := range addrs["world"] {
 		peers = append(peers, netpolicy.Peer{Block: &netpolicy.Block{CIDR: netip.PrefixFrom(a, a.BitLen())}})
 	}
-	return netpolicy.New(w, netpolicy.Objects{Policies: []netpolicy.NetworkPolicy{{Namespace: "n", Name: "web", PodSelector: app("web"),
-		Types: []netpolicy.Direction{netpolicy.Ingress}, Ingress: []netpolicy.Rule{{Peers: peers}}}}})
+	return netpolicy.New(w, netpolicy.Objects{
+		Policies: []netpolicy.NetworkPolicy{{Namespace: "n", Name: "web", PodSelector: app("web"),
+			Types: []netpolicy.Direction{netpolicy.Ingress}, Ingress: []netpolicy.Rule{{Peers: peers}}}},
+	})
 }
 
 func service() clusterparts.Service {
-	s := clusterparts.Service{Namespace: "n", Name: "web", Type: clusterparts.TypeNodePort, VIPs: vips[:], Ports: []clusterparts.ServicePort{{Port: 80, NodePort: nodePort}}}
+	s := clusterparts.Service{
+		Namespace: "n",
+		Name:      "web",
+		Type:      clusterparts.TypeNodePort,
+		VIPs:      vips[:],
+		Ports:     []clusterparts.ServicePort{{Port: 80, NodePort: nodePort}},
+	}
 	for v, a := range addrs["web"] {
-		s.Slices = append(s.Slices, &clusterparts.EndpointSlice{Namespace: "n", Name: fmt.Sprint("web", v), Service: "web", IPv6: v == 1,
-			Ports: []clusterparts.EndpointPort{{Port: 80}}, Endpoints: []clusterparts.Endpoint{{Addr: a, Node: "node", Ready: true, Serving: true}}})
+		s.Slices = append(s.Slices, &clusterparts.EndpointSlice{
+			Namespace: "n",
+			Name:      fmt.Sprint("web", v),
+			Service:   "web",
+			IPv6:      v == 1,
+			Ports:     []clusterparts.EndpointPort{{Port: 80}},
+			Endpoints: []clusterparts.Endpoint{{Addr: a, Node: "node", Ready: true, Serving: true}},
+		})
 	}
 	return s
 }
@@ -143,7 +166,8 @@ func newTestNode(t *testing.T) *testNode {
 		for _, x := range []*nstest.Host{h, s.hosts["node"]} {
 			x.SetSysctl("net.ipv6.conf.default.accept_dad", "0")
 		}
-		n.Link(s.hosts["node"], h, gateway(a[0]).String()+"/24", a[0].String()+"/24", gateway(a[1]).String()+"/64", a[1].String()+"/64")
+		n.Link(s.hosts["node"], h, gateway(a[0]).String()+"/24", a[0].String()+"/24", gateway(a[1]).String()+"/64",
+			a[1].String()+"/64")
 		for _, via := range a {
 			h.Route("default", gateway(via).String())
 		}
@@ -152,12 +176,16 @@ func newTestNode(t *testing.T) *testNode {
 	for _, via := range addrs["world"] { // there the node's own packets to a VIP would go
 		s.hosts["node"].Route("default", via.String())
 	}
-	// The host has a NAT rule of its own, as most do. Without any, the kernel drops a direct connection to web from a port
-	// that the client has just used through the VIP: both have the same reply tuple, and only NAT picks another port.
+	// The host has a NAT rule of its own, as most do. Without any, the kernel drops a direct connection to web from a
+	// port that the client has just used through the VIP: both have the same reply tuple, and only NAT picks another
+	// port.
 	own, err := nft.Open(nft.Config{NetNS: s.hosts["node"].Path(), Table: "own"})
 	s.must(err)
 	defer own.Close()
-	_, err = own.Sync(t.Context(), &nft.Plan{Table: "own", Chains: []nft.Chain{{Name: "nat", Type: nft.Nat, Hook: nft.Postrouting, Priority: nft.PrioritySNAT}}})
+	_, err = own.Sync(t.Context(), &nft.Plan{
+		Table:  "own",
+		Chains: []nft.Chain{{Name: "nat", Type: nft.Nat, Hook: nft.Postrouting, Priority: nft.PrioritySNAT}},
+	})
 	s.must(err)
 	l, err := s.hosts["web"].Listen(t.Context(), "tcp", ":80")
 	s.must(err)
@@ -181,7 +209,9 @@ func (s *testNode) must(err error) {
 // connects says whether a host reaches web, by its own address, the VIP or the node port.
 func (s *testNode) connects(from, by string, v int, timeout time.Duration) bool {
 	to := map[string]netip.AddrPort{
-		"address": netip.AddrPortFrom(addrs["web"][v], 80), "vip": netip.AddrPortFrom(vips[v], 80), "node port": netip.AddrPortFrom(gateway(addrs["world"][v]), nodePort),
+		"address":   netip.AddrPortFrom(addrs["web"][v], 80),
+		"vip":       netip.AddrPortFrom(vips[v], 80),
+		"node port": netip.AddrPortFrom(gateway(addrs["world"][v]), nodePort),
 	}[by]
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
@@ -275,7 +305,8 @@ func (s *testNode) startPart(part string) *partProcess {
 	s.Helper()
 	ns := s.hosts["node"].Path()
 	p := &partProcess{cmd: exec.Command(os.Args[0], "-test.run=^TestOneHost$")}
-	p.cmd.Env = append(os.Environ(), "TOGETHER="+part, fmt.Sprintf("TOGETHER_NETNS=/proc/%d/fd/%s", os.Getpid(), filepath.Base(ns)))
+	p.cmd.Env = append(os.Environ(), "TOGETHER="+part,
+		fmt.Sprintf("TOGETHER_NETNS=/proc/%d/fd/%s", os.Getpid(), filepath.Base(ns)))
 	p.cmd.Stderr = os.Stderr
 	in, err := p.cmd.StdinPipe()
 	s.must(err)
@@ -290,8 +321,8 @@ func (s *testNode) startPart(part string) *partProcess {
 	return p
 }
 
-// Proxy, policy and zones on one host, started, killed and removed in each order: a connection passes where all that are
-// in force allow it and nowhere else, at any moment, and none touches the objects of another.
+// Proxy, policy and zones on one host, started, killed and removed in each order: a connection passes where all that
+// are in force allow it and nowhere else, at any moment, and none touches the objects of another.
 func TestOneHost(t *testing.T) {
 	if part := os.Getenv("TOGETHER"); part != "" {
 		c, err := parts[part](t.Context(), os.Getenv("TOGETHER_NETNS"))
@@ -341,7 +372,8 @@ func TestOneHost(t *testing.T) {
 					running[part] = s.startPart(part)
 					s.inForce[part] = true
 				})
-				if from := map[string]string{nft.PolicyTable: "cron", nft.ZonesTable: "world"}[part]; from != "" { // whom it alone forbids
+				if from := map[string]string{nft.PolicyTable: "cron", nft.ZonesTable: "world"}[part]; from != "" {
+					// Whom it alone forbids.
 					floods[part] = flood(from, false, 5*time.Millisecond)
 				}
 			}

@@ -28,10 +28,18 @@ func (s *testNode) startResolvers(e *netpolicy.Enforcer) {
 	zone, err := dns.NewZone(dns.ZoneConfig{Origin: "example."})
 	s.must(err)
 	for i := range lookups {
-		s.must(zone.Set(fmt.Sprintf("x%d.names", i), dns.Record{Type: "A", Data: address(i).String(), TTL: time.Minute}))
+		s.must(zone.Set(fmt.Sprintf("x%d.names", i), dns.Record{
+			Type: "A",
+			Data: address(i).String(),
+			TTL:  time.Minute,
+		}))
 	}
 	s.must(zone.Sync(0))
-	far, err := dns.Open(dns.Config{Listen: []string{addrs["world"][0].String() + ":53"}, Routes: map[string]dns.Source{"example.": zone}, Network: world})
+	far, err := dns.Open(dns.Config{
+		Listen:  []string{addrs["world"][0].String() + ":53"},
+		Routes:  map[string]dns.Source{"example.": zone},
+		Network: world,
+	})
 	s.must(err)
 	s.Cleanup(func() { far.Close() })
 	forwarder, err := dns.NewForwarder(dns.ForwardConfig{Upstreams: far.Addrs(), Network: node})
@@ -48,7 +56,8 @@ func (s *testNode) startResolvers(e *netpolicy.Enforcer) {
 	s.Cleanup(func() { near.Close() })
 }
 
-// A pod that may only connect to a domain name resolves it and connects immediately. None of its packets may be rejected.
+// A pod that may only connect to a domain name resolves it and connects immediately. None of its packets may be
+// rejected.
 func TestNamesOpenBeforeTheAnswer(t *testing.T) {
 	leak.Check(t)
 	s := newTestNode(t)
@@ -71,13 +80,19 @@ func TestNamesOpenBeforeTheAnswer(t *testing.T) {
 	policies, err := netpolicy.New(netpolicy.World{
 		Namespaces: []clusterparts.Namespace{{Name: "n"}},
 		Nodes:      []clusterparts.Node{{Name: "node", Addrs: []netip.Addr{gateway(addrs["client"][0])}}},
-		Pods:       []clusterparts.Pod{{Namespace: "n", Name: "client", Node: "node", Addrs: []netip.Addr{addrs["client"][0]}}},
-	}, netpolicy.Objects{ClusterPolicies: []netpolicy.ClusterPolicy{{Name: "names", Tier: netpolicy.Admin, Subject: netpolicy.ClusterPeer{Namespaces: all},
-		Egress: []netpolicy.ClusterRule{
-			{Action: netpolicy.Accept, Peers: []netpolicy.ClusterPeer{{Nodes: all}}, Ports: []netpolicy.Port{{Protocol: clusterparts.UDP, Port: 53}}},
-			{Action: netpolicy.Accept, Peers: []netpolicy.ClusterPeer{{DomainNames: []string{"*.names.example"}}}},
-			{Action: netpolicy.Deny, Peers: []netpolicy.ClusterPeer{{Networks: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}}}},
-		}}}})
+		Pods: []clusterparts.Pod{
+			{Namespace: "n", Name: "client", Node: "node", Addrs: []netip.Addr{addrs["client"][0]}},
+		},
+	}, netpolicy.Objects{
+		ClusterPolicies: []netpolicy.ClusterPolicy{
+			{Name: "names", Tier: netpolicy.Admin, Subject: netpolicy.ClusterPeer{Namespaces: all},
+				Egress: []netpolicy.ClusterRule{
+					{Action: netpolicy.Accept, Peers: []netpolicy.ClusterPeer{{Nodes: all}}, Ports: []netpolicy.Port{{Protocol: clusterparts.UDP, Port: 53}}},
+					{Action: netpolicy.Accept, Peers: []netpolicy.ClusterPeer{{DomainNames: []string{"*.names.example"}}}},
+					{Action: netpolicy.Deny, Peers: []netpolicy.ClusterPeer{{Networks: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}}}},
+				}},
+		},
+	})
 	s.must(err)
 	s.must(e.Apply(t.Context(), policies))
 	s.startResolvers(e)

@@ -1,7 +1,8 @@
 // Package kube declares the fields of Kubernetes 1.37's Pod and Node, once for the root package and the scheduler.
 //
-// A field has its type here if both read it. The others accept any value: a reader embeds the struct, and declares again, with
-// its type, each further field that it reads. So no reader refuses an object, or spends time, on a field that only the other uses.
+// A field has its type here if both read it. The others accept any value: a reader embeds the struct, and declares
+// again, with its type, each further field that it reads. So no reader refuses an object, or spends time, on a field
+// that only the other uses.
 package kube
 
 import "github.com/clusterparts/clusterparts/internal/manifest"

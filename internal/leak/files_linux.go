@@ -20,7 +20,8 @@ func openFiles() map[string]bool {
 	}
 	for _, n := range names {
 		to, err := os.Readlink("/proc/self/fd/" + n)
-		if err != nil || strings.HasPrefix(to, "anon_inode:[event") || strings.HasPrefix(to, "/proc/") && strings.HasSuffix(to, "/fd") {
+		if err != nil || strings.HasPrefix(to, "anon_inode:[event") ||
+			strings.HasPrefix(to, "/proc/") && strings.HasSuffix(to, "/fd") {
 			continue
 		}
 		out[n+" "+to] = true

@@ -18,8 +18,8 @@ import (
 // cleanupTimeout bounds how long a finished test waits for goroutines and files that are still closing.
 const cleanupTimeout = 5 * time.Second
 
-// A List names the existing resources of one kind: nftables tables, namespaces, directories. A name that it returns at the
-// end of a test and not at the start is a leak.
+// A List names the existing resources of one kind: nftables tables, namespaces, directories. A name that it returns at
+// the end of a test and not at the start is a leak.
 type List func() ([]string, error)
 
 // Check fails t if, when t and its cleanups registered after this call have ended, something exists that did not
@@ -158,9 +158,11 @@ type goroutine struct {
 func (g goroutine) belongsToRuntime() bool {
 	for _, f := range []string{
 		"\ntesting.(*M).", "\ntesting.tRunner(", "\ntesting.runFuzz", "\ntesting.(*F).", "\ntesting.(*B).",
-		"\ncreated by testing.(*T).Run", "\ncreated by testing.(*B).", "\ncreated by testing.(*F).", "\ncreated by testing.runTests",
+		"\ncreated by testing.(*T).Run", "\ncreated by testing.(*B).", "\ncreated by testing.(*F).",
+		"\ncreated by testing.runTests",
 		"\nos/signal.loop(", "\nos/signal.signal_recv(", "\nruntime.ensureSigM", "\nruntime.gc", "\nruntime.bgs",
-		"\ninternal/synctest.Run(", "\nruntime/trace.", "\nruntime.ReadTrace(", "\nruntime.runCleanups", "\nruntime.runfinq(",
+		"\ninternal/synctest.Run(", "\nruntime/trace.", "\nruntime.ReadTrace(", "\nruntime.runCleanups",
+		"\nruntime.runfinq(",
 		"\nruntime/pprof.profileWriter(", "\ninternal/fuzz.",
 	} {
 		if strings.Contains(g.stack, f) {

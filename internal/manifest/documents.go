@@ -11,7 +11,8 @@ import (
 	"strings"
 )
 
-// YAMLConverter is a result of yamljson.NewConverter. Callers pass it in, so that those who read only JSON do not link it.
+// YAMLConverter is a result of yamljson.NewConverter. Callers pass it in, so that those who read only JSON do not link
+// it.
 type YAMLConverter func(yaml []byte) (json []byte, err error)
 
 // Located is an object of a file.
@@ -20,9 +21,9 @@ type Located struct {
 	Source string // "web.yaml:12", "all.json:1: items[3]"
 }
 
-// Parse yields the objects in YAML or JSON text, which may have several documents and Lists, in any encoding that [DecodeText]
-// takes. name is used in Source and in errors. checkKind returns why an object's kind is invalid, or "". Each error is a
-// *[SourceError], after which iteration continues.
+// Parse yields the objects in YAML or JSON text, which may have several documents and Lists, in any encoding that
+// [DecodeText] takes. name is used in Source and in errors. checkKind returns why an object's kind is invalid, or "".
+// Each error is a *[SourceError], after which iteration continues.
 func Parse(name string, text []byte, toJSON YAMLConverter, checkKind func(TypeMeta) string) iter.Seq2[Located, error] {
 	return func(yield func(Located, error) bool) {
 		text, err := DecodeText(text)
@@ -81,8 +82,8 @@ type document struct {
 	items [][]byte // of a List, as JSON, if they were cut out of text
 }
 
-// splitDocuments splits text at YAML document markers. YAML forbids these at the start of any content line, so no parsing is
-// needed.
+// splitDocuments splits text at YAML document markers. YAML forbids these at the start of any content line, so no
+// parsing is needed.
 func splitDocuments(text []byte) iter.Seq[document] {
 	return func(yield func(document) bool) {
 		first, start, end, n := 1, 0, 0, 0 // the current document begins in line first, and is text[start:end]
@@ -130,7 +131,8 @@ func (d document) jsonValues(toJSON YAMLConverter) iter.Seq2[document, error] {
 // yieldJSON yields the values of a document that is entirely JSON. Otherwise it yields nothing and returns false.
 func (d document) yieldJSON(yield func(document, error) bool) bool {
 	if json.Valid(d.text) { // a Decoder would buffer the whole value
-		yield(splitJSONList(document{text: shortenWholeNumbers(bytes.TrimSpace(d.text)), line: d.firstContentLine()}), nil)
+		yield(splitJSONList(document{text: shortenWholeNumbers(bytes.TrimSpace(d.text)), line: d.firstContentLine()}),
+			nil)
 		return true
 	}
 	var all []document

@@ -11,7 +11,8 @@ import (
 func anyKind(TypeMeta) string { return "" }
 
 func TestWholeNumbersInJSON(t *testing.T) {
-	const in, want = `{"a":[2.0,-3e1,2.5,1e400,7,"4.0\\",true],"b\"5.0":1.00}`, `{"a":[2,-30,2.5,1e400,7,"4.0\\",true],"b\"5.0":1}`
+	const in, want = `{"a":[2.0,-3e1,2.5,1e400,7,"4.0\\",true],"b\"5.0":1.00}`,
+		`{"a":[2,-30,2.5,1e400,7,"4.0\\",true],"b\"5.0":1}`
 	for _, text := range []string{in, in + "\n" + in} {
 		for o, err := range Parse("f", []byte(text), yaml.YAMLToJSONStrict, anyKind) {
 			if err != nil || string(o.Data) != want {
@@ -39,7 +40,8 @@ func TestFaultyDocumentsCostLinearTime(t *testing.T) {
 	if parsed > 2*len(text) {
 		t.Errorf("%d bytes were parsed for %d", parsed, len(text))
 	}
-	if len(errs) != 400 || !strings.HasPrefix(errs[398], "f:997: yaml: line 998: key") || !strings.HasPrefix(errs[399], "f:1000: yaml: line 1000: found") {
+	if len(errs) != 400 || !strings.HasPrefix(errs[398], "f:997: yaml: line 998: key") ||
+		!strings.HasPrefix(errs[399], "f:1000: yaml: line 1000: found") {
 		t.Errorf("%d errors, the last %q", len(errs), errs[len(errs)-2:])
 	}
 }

@@ -31,8 +31,8 @@ func pathSuffix(path string) string {
 	return "." + path
 }
 
-// Faults collects the faults of one object. The parts use it through validation.FieldErrors. It is defined here because the
-// root package needs it too, and package validation imports the root package.
+// Faults collects the faults of one object. The parts use it through validation.FieldErrors. It is defined here because
+// the root package needs it too, and package validation imports the root package.
 //
 // Add and Addf are not inlined: they have hundreds of callers, and run only for invalid input.
 type Faults []Fault
@@ -54,8 +54,9 @@ func (fs *Faults) Check(path, reason string) {
 	}
 }
 
-// Join converts each fault with toError and joins the results like [errors.Join]. It returns nil if there is no fault. When an
-// UnmarshalJSON method returns the error, [Decode] reports each fault with its full path in the enclosing object.
+// Join converts each fault with toError and joins the results like [errors.Join]. It returns nil if there is no fault.
+// When an UnmarshalJSON method returns the error, [Decode] reports each fault with its full path in the enclosing
+// object.
 func (fs Faults) Join(toError func(path, reason string) error) error {
 	if len(fs) == 0 {
 		return nil

@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
-// findAllFaults compares a JSON document with the type of into, returns every mismatch, and decodes the rest. It is slow, so
-// it runs only after strict decoding has failed.
+// findAllFaults compares a JSON document with the type of into, returns every mismatch, and decodes the rest. It is
+// slow, so it runs only after strict decoding has failed.
 func findAllFaults(data []byte, into any) []Fault {
 	var doc any
 	dups, err := k8sjson.UnmarshalStrict(data, &doc, k8sjson.DisallowDuplicateFields)
@@ -175,7 +175,8 @@ func (in *inspector) inspectStruct(path string, obj map[string]any, t reflect.Ty
 	}
 }
 
-// describeUnknownField names the field that was perhaps meant: a known one in another case, or an absent one that is close.
+// describeUnknownField names the field that was perhaps meant: a known one in another case, or an absent one that is
+// close.
 func describeUnknownField(name string, known map[string]reflect.Type, absent []string) string {
 	for wanted := range known {
 		if strings.EqualFold(wanted, name) {

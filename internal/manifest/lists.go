@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// A whole cluster comes from kubectl as one List, and parsing that at once takes many times its size in memory. So a List is
-// split into its items and an envelope, which is the List without them.
+// A whole cluster comes from kubectl as one List, and parsing that at once takes many times its size in memory. So a
+// List is split into its items and an envelope, which is the List without them.
 
 func isList(envelope []byte) bool {
 	t, faults := Kind(envelope)
@@ -59,8 +59,8 @@ func seekItems(dec *json.Decoder) bool {
 	return false
 }
 
-// convertYAMLList converts a List in block style to JSON, item by item. ok is false if text must be parsed at once: it has
-// another form, a fault, or an alias that leads out of its item.
+// convertYAMLList converts a List in block style to JSON, item by item. ok is false if text must be parsed at once: it
+// has another form, a fault, or an alias that leads out of its item.
 func convertYAMLList(text []byte, toJSON YAMLConverter) (envelope []byte, items [][]byte, ok bool) {
 	const key = "\nitems:\n"
 	head, rest, _ := bytes.Cut(text, []byte(key))
@@ -83,7 +83,8 @@ func convertYAMLList(text []byte, toJSON YAMLConverter) (envelope []byte, items 
 	return envelope, items, true
 }
 
-// cutBlockSequence returns the entries of the sequence that text begins with, and the text from the next top-level key on.
+// cutBlockSequence returns the entries of the sequence that text begins with, and the text from the next top-level key
+// on.
 func cutBlockSequence(text []byte) (entries [][]byte, rest []byte) {
 	start, end, indent := 0, 0, -1
 	for line := range bytes.Lines(text) {

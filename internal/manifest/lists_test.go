@@ -25,7 +25,8 @@ func TestSplitLists(t *testing.T) {
 			t.Fatal(err)
 		}
 		for d, err := range newDocument([]byte(text), 1).jsonValues(yaml.YAMLToJSONStrict) {
-			if split, once := fmt.Sprint(d.listObjects()), fmt.Sprint(Objects(whole)); err != nil || split != once || len(d.items) != want {
+			split, once := fmt.Sprint(d.listObjects()), fmt.Sprint(Objects(whole))
+			if err != nil || split != once || len(d.items) != want {
 				t.Errorf("%q: %d items, %v:\n%s\nat once:\n%s", text, len(d.items), err, split, once)
 			}
 		}

@@ -1,8 +1,8 @@
-// Package manifest decodes Kubernetes objects strictly. Unknown, wrongly cased and duplicate fields and values of the wrong
-// type are faults. All faults are reported together, each with its field path in Kubernetes' notation.
+// Package manifest decodes Kubernetes objects strictly. Unknown, wrongly cased and duplicate fields and values of the
+// wrong type are faults. All faults are reported together, each with its field path in Kubernetes' notation.
 //
-// The target structs give types only to the fields that a part uses. Kubernetes' other fields are declared as [Unread], so
-// that a real manifest is accepted and a typo is not.
+// The target structs give types only to the fields that a part uses. Kubernetes' other fields are declared as [Unread],
+// so that a real manifest is accepted and a typo is not.
 package manifest
 
 import (
@@ -93,8 +93,8 @@ func Kind(data []byte) (TypeMeta, []Fault) {
 	return t, nil
 }
 
-// Check compares t with the expected API version and kind. An object with neither passes, because the items of a typed list
-// omit both.
+// Check compares t with the expected API version and kind. An object with neither passes, because the items of a typed
+// list omit both.
 func (t TypeMeta) Check(apiVersion, kind string) []Fault {
 	var faults Faults
 	if t.APIVersion != apiVersion && t != (TypeMeta{}) {
@@ -133,8 +133,8 @@ type Object struct {
 	Data []byte
 }
 
-// Objects splits a List, or a typed list such as ServiceList, into its items. Any other document is a single object. Items
-// of a typed list may omit their kind. Items without faults are returned even if others have faults.
+// Objects splits a List, or a typed list such as ServiceList, into its items. Any other document is a single object.
+// Items of a typed list may omit their kind. Items without faults are returned even if others have faults.
 func Objects(data []byte) ([]Object, []Fault) {
 	t, faults := Kind(data)
 	if faults != nil {

@@ -45,8 +45,11 @@ func TestDecode(t *testing.T) {
 		{"trailing", `{} {}`, "not JSON: invalid character '{' after top-level value (at byte 4)"},
 		{"case", `{"Spec":{},"spec":{"Ports":[]}}`, "Spec: unknown field, perhaps spec\nspec.Ports: unknown field, perhaps ports"},
 		{"unknown", `{"spec":{"ports":[{"port":1},{"prot":2}]}}`, "spec.ports[1].prot: unknown field, perhaps port"},
-		{"duplicates", `{"spec":{"on":true,"on":true,"ports":[{"port":1,"port":1}]},"metadata":{"labels":{"a":"1","a":"2"}}}`,
-			"metadata.labels.a: duplicate field\nspec.on: duplicate field\nspec.ports[0].port: duplicate field"},
+		{
+			"duplicates",
+			`{"spec":{"on":true,"on":true,"ports":[{"port":1,"port":1}]},"metadata":{"labels":{"a":"1","a":"2"}}}`,
+			"metadata.labels.a: duplicate field\nspec.on: duplicate field\nspec.ports[0].port: duplicate field",
+		},
 		{"types, all at once", `{"metadata":{"labels":{"a":1},"creationTimestamp":"now","nam":"x"},
 			"spec":{"ports":[{"port":"80"},{"port":80.5,"targetPort":1.5},{"port":3000000000},{"port":8e1}],"on":"yes","weight":-1,"ratio":"x","ips":{},"selector":[]}}`,
 			`metadata.creationTimestamp: is the string "now": Time.UnmarshalJSON: ` + "" + `*
@@ -88,11 +91,13 @@ func TestDecodeValues(t *testing.T) {
 		t.Fatal(formatFaults(fs))
 	}
 	m := d.Metadata
-	if m.Name != "n" || m.Namespace != "ns" || m.UID != "u" || m.Labels["a"] != "b" || m.DeletionTimestamp.Year() != 2026 {
+	if m.Name != "n" || m.Namespace != "ns" || m.UID != "u" || m.Labels["a"] != "b" ||
+		m.DeletionTimestamp.Year() != 2026 {
 		t.Errorf("metadata: %+v", m)
 	}
 	p := d.Spec.Ports
-	if *p[0].Target != (IntOrString{Name: "web"}) || *p[1].Target != (IntOrString{Int: 8081, IsInt: true}) || p[1].Port != 81 {
+	if *p[0].Target != (IntOrString{Name: "web"}) || *p[1].Target != (IntOrString{Int: 8081, IsInt: true}) ||
+		p[1].Port != 81 {
 		t.Errorf("ports: %+v", p)
 	}
 	for i, want := range []string{`"web"`, `8081`} {
@@ -132,15 +137,24 @@ func TestKind(t *testing.T) {
 func TestObjects(t *testing.T) {
 	for _, c := range []struct{ name, in, want string }{
 		{"one", `{"apiVersion":"v1","kind":"Pod"}`, "v1 Pod @"},
-		{"kubectl", `{"apiVersion":"v1","kind":"List","metadata":{"resourceVersion":"","selfLink":""},"items":[{"apiVersion":"v1","kind":"Pod"},{"apiVersion":"apps/v1","kind":"Y"}]}`,
-			"v1 Pod @items[0], apps/v1 Y @items[1]"},
-		{"typed", `{"apiVersion":"discovery.k8s.io/v1","kind":"EndpointSliceList","metadata":{"resourceVersion":"7"},"items":[{"metadata":{"name":"a"}}]}`,
-			"discovery.k8s.io/v1 EndpointSlice @items[0]"},
+		{
+			"kubectl",
+			`{"apiVersion":"v1","kind":"List","metadata":{"resourceVersion":"","selfLink":""},"items":[{"apiVersion":"v1","kind":"Pod"},{"apiVersion":"apps/v1","kind":"Y"}]}`,
+			"v1 Pod @items[0], apps/v1 Y @items[1]",
+		},
+		{
+			"typed",
+			`{"apiVersion":"discovery.k8s.io/v1","kind":"EndpointSliceList","metadata":{"resourceVersion":"7"},"items":[{"metadata":{"name":"a"}}]}`,
+			"discovery.k8s.io/v1 EndpointSlice @items[0]",
+		},
 		{"nested", `{"apiVersion":"v1","kind":"List","items":[{"apiVersion":"v1","kind":"PodList","items":[{}]}]}`, "v1 Pod @items[0].items[0]"},
 		{"empty", `{"apiVersion":"v1","kind":"List","items":[]}`, ""},
 		{"misspelt", `{"apiVersion":"v1","kind":"List","item":[]}`, "! item: unknown field, perhaps items"},
-		{"bad list", `{"apiVersion":"v1","kind":"List","metadata":{"selfLink":""},"extra":1,"items":[{"apiVersion":"v1","kind":"Pod"},{"kind":4}]}`,
-			"v1 Pod @items[0]! extra: unknown field\nitems[1].kind: is the number 4, must be a string"},
+		{
+			"bad list",
+			`{"apiVersion":"v1","kind":"List","metadata":{"selfLink":""},"extra":1,"items":[{"apiVersion":"v1","kind":"Pod"},{"kind":4}]}`,
+			"v1 Pod @items[0]! extra: unknown field\nitems[1].kind: is the number 4, must be a string",
+		},
 		{"bad item", `{"apiVersion":"v1","kind":"List","items":[3,{"kind":4}]}`, "! items[0]: must be a JSON object\nitems[1].kind: is the number 4, must be a string"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -164,8 +178,10 @@ func TestObjects(t *testing.T) {
 func FuzzDecode(f *testing.F) {
 	for _, s := range []string{
 		`{"metadata":{"name":"a","labels":{"a":"b"}},"spec":{"ports":[{"port":80,"targetPort":"x"}]}}`,
-		`{"spec":{"ports":[{"port":"80"},null,{"Port":1}],"on":1,"weight":300}}`, `{"a":1,"a":1}`, `null`, `[]`, `{"spec":null}`,
-		`{"spec":{"ratio":1e999}}`, `{"status":{"a":1,"a":2}}`, `{"metadata":{"creationTimestamp":5}}`, "{\"kind\":\"\xff\"}",
+		`{"spec":{"ports":[{"port":"80"},null,{"Port":1}],"on":1,"weight":300}}`, `{"a":1,"a":1}`, `null`, `[]`,
+		`{"spec":null}`,
+		`{"spec":{"ratio":1e999}}`, `{"status":{"a":1,"a":2}}`, `{"metadata":{"creationTimestamp":5}}`,
+		"{\"kind\":\"\xff\"}",
 	} {
 		f.Add([]byte(s))
 	}

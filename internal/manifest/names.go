@@ -2,17 +2,17 @@ package manifest
 
 import "strings"
 
-// Kubernetes' rules for the length and characters of names. Each exported function returns the reason why a name is invalid,
-// or "". Sources: RFC 1123 section 2.1, RFC 1035 section 2.3.1, RFC 6335 section 5.1, and pkg/api/validate/content and
-// pkg/util/validation in Kubernetes' apimachinery.
+// Kubernetes' rules for the length and characters of names. Each exported function returns the reason why a name is
+// invalid, or "". Sources: RFC 1123 section 2.1, RFC 1035 section 2.3.1, RFC 6335 section 5.1, and
+// pkg/api/validate/content and pkg/util/validation in Kubernetes' apimachinery.
 
 func isLowerLetter(c byte) bool  { return 'a' <= c && c <= 'z' }
 func isDigit(c byte) bool        { return '0' <= c && c <= '9' }
 func isLowerOrDigit(c byte) bool { return isLowerLetter(c) || isDigit(c) }
 func isAlphanumeric(c byte) bool { return isLowerOrDigit(c) || 'A' <= c && c <= 'Z' }
 
-// consistsOf reports whether s is not empty, begins and ends with characters that ends accepts, and otherwise contains only
-// such characters and those in others.
+// consistsOf reports whether s is not empty, begins and ends with characters that ends accepts, and otherwise contains
+// only such characters and those in others.
 func consistsOf(s string, ends func(byte) bool, others string) bool {
 	if s == "" || !ends(s[0]) || !ends(s[len(s)-1]) {
 		return false
@@ -47,8 +47,8 @@ func DNS1035Label(s string) string {
 	return ""
 }
 
-// DNSSubdomain checks a domain name (RFC 1123), the rule for most object names. Kubernetes does not limit the length of its
-// labels.
+// DNSSubdomain checks a domain name (RFC 1123), the rule for most object names. Kubernetes does not limit the length of
+// its labels.
 func DNSSubdomain(s string) string {
 	if len(s) > 253 {
 		return "must be no more than 253 characters"

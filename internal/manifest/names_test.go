@@ -36,8 +36,11 @@ func TestNamesAgainstExpressions(t *testing.T) {
 		}},
 	}
 	const alphabet = "abz09AZ-_./ é\n"
-	cases := []string{"", "a", "A", "-", "a-", "-a", "a.b", "a..b", ".a", "a.", "a/b", "/b", "a/", "a/b/c", "A/b", "a--b", "0", "0a", "a\n",
-		"kubernetes.io/os", "example.com/My_Name.v2", "http", "http-alt"}
+	cases := []string{
+		"", "a", "A", "-", "a-", "-a", "a.b", "a..b", ".a", "a.", "a/b", "/b", "a/", "a/b/c", "A/b", "a--b", "0",
+		"0a", "a\n",
+		"kubernetes.io/os", "example.com/My_Name.v2", "http", "http-alt",
+	}
 	for _, n := range []int{15, 16, 62, 63, 64, 252, 253, 254} {
 		cases = append(cases, strings.Repeat("a", n), strings.Repeat("a", n)+"/x", "x/"+strings.Repeat("a", n))
 	}

@@ -6,8 +6,8 @@ import (
 	"strconv"
 )
 
-// shortenWholeNumbers writes 2.0 and 2e0 in valid JSON as 2, as kubectl does before it sends an object. It copies data only if there
-// is such a number.
+// shortenWholeNumbers writes 2.0 and 2e0 in valid JSON as 2, as kubectl does before it sends an object. It copies data
+// only if there is such a number.
 func shortenWholeNumbers(data []byte) []byte {
 	var out []byte
 	copied := 0

@@ -8,8 +8,8 @@ import (
 	"unicode/utf8"
 )
 
-// DecodeText turns a file as editors save it into UTF-8 with LF line ends and no byte order mark. It takes UTF-8 and UTF-16,
-// with LF, CRLF or CR. Text that is already clean is not copied.
+// DecodeText turns a file as editors save it into UTF-8 with LF line ends and no byte order mark. It takes UTF-8 and
+// UTF-16, with LF, CRLF or CR. Text that is already clean is not copied.
 func DecodeText(text []byte) ([]byte, error) {
 	if order := detectUTF16(text); order != nil {
 		var err error

@@ -10,7 +10,8 @@ import (
 
 func TestDecodeTextNamesTheDamagedLine(t *testing.T) {
 	for _, damage := range []string{"b", "\x00\xd8", "\x00\xd8b\x00", "\x00\x00"} {
-		if _, err := DecodeText([]byte("\xff\xfea\x00\n\x00" + damage)); err == nil || !strings.HasPrefix(err.Error(), "line 2") {
+		_, err := DecodeText([]byte("\xff\xfea\x00\n\x00" + damage))
+		if err == nil || !strings.HasPrefix(err.Error(), "line 2") {
 			t.Errorf("%q: %v", damage, err)
 		}
 	}
@@ -24,7 +25,11 @@ func FuzzDecodeText(f *testing.F) {
 			return
 		}
 		clean = "#" + clean
-		for _, text := range []string{clean, "\ufeff" + strings.ReplaceAll(clean, "\n", "\r\n"), strings.ReplaceAll(clean, "\n", "\r")} {
+		for _, text := range []string{
+			clean,
+			"\ufeff" + strings.ReplaceAll(clean, "\n", "\r\n"),
+			strings.ReplaceAll(clean, "\n", "\r"),
+		} {
 			little, _ := binary.Append(nil, binary.LittleEndian, utf16.Encode([]rune(text)))
 			big, _ := binary.Append(nil, binary.BigEndian, utf16.Encode([]rune(text)))
 			for _, saved := range [][]byte{[]byte(text), little, big} {

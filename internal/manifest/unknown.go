@@ -26,8 +26,8 @@ func IsNearMiss(name, wanted string) bool {
 	return name != wanted && (len(a) <= 1 && len(b) <= 1 || len(a) == 2 && len(b) == 2 && a[0] == b[1] && a[1] == b[0])
 }
 
-// DropUnknown removes from decoded JSON the fields that faults report as unknown, and returns those faults. A strict decoder
-// can then read the rest.
+// DropUnknown removes from decoded JSON the fields that faults report as unknown, and returns those faults. A strict
+// decoder can then read the rest.
 func DropUnknown(tree any, faults []Fault) []Fault {
 	unknown := map[string]Fault{}
 	for _, f := range faults {

@@ -33,7 +33,8 @@ type CrashMode uint8
 const (
 	// Silent is a loss of power: peers hear nothing, and nothing can listen or dial on the host, until Restart.
 	Silent CrashMode = iota
-	// Reset is the death of a process: the host's kernel resets its connections, and the host can be used again at once.
+	// Reset is the death of a process: the host's kernel resets its connections, and the host can be used again at
+	// once.
 	Reset
 )
 
@@ -46,8 +47,8 @@ func (h *Host) Addr() netip.Addr { return h.addr }
 // Addr6 is the host's IPv6 address.
 func (h *Host) Addr6() netip.Addr { return h.addr6 }
 
-// Pause suspends the host's sends, receives, reads and accepts until Resume. Its goroutines keep running and their deadlines
-// pass; its peers see silence.
+// Pause suspends the host's sends, receives, reads and accepts until Resume. Its goroutines keep running and their
+// deadlines pass; its peers see silence.
 func (h *Host) Pause() {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
@@ -155,8 +156,8 @@ func (h *Host) ListenPacket(ctx context.Context, network, address string) (net.P
 	return newSocket(h, ap, netip.AddrPort{}), nil
 }
 
-// DialContext connects to a host's name or address. A dial to a closed port is refused. A dial to an unreachable host ends
-// with ctx or after Config.DialTimeout.
+// DialContext connects to a host's name or address. A dial to a closed port is refused. A dial to an unreachable host
+// ends with ctx or after Config.DialTimeout.
 func (h *Host) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	tcp := strings.HasPrefix(network, "tcp")
 	if !tcp && !strings.HasPrefix(network, "udp") {
@@ -198,7 +199,9 @@ func (h *Host) lookupHost(a netip.Addr) *Host {
 }
 
 // bindAddr checks that ap is a local address that is not in use, and replaces port 0 with a free port.
-func bindAddr[T any](ctx context.Context, h *Host, ap netip.AddrPort, bound map[netip.AddrPort]T) (netip.AddrPort, error) {
+func bindAddr[T any](
+	ctx context.Context, h *Host, ap netip.AddrPort, bound map[netip.AddrPort]T,
+) (netip.AddrPort, error) {
 	a := ap.Addr()
 	switch {
 	case ctx.Err() != nil:

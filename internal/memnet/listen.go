@@ -100,7 +100,13 @@ func (h *Host) dialStream(ctx context.Context, network string, to netip.AddrPort
 	n := h.net
 	n.mu.Lock()
 	src := h.sourceAddr(to.Addr())
-	d := &dial{host: h, from: netip.AddrPortFrom(src, h.nextPort()), to: to, retryDelay: synRTO, done: make(chan struct{})}
+	d := &dial{
+		host:       h,
+		from:       netip.AddrPortFrom(src, h.nextPort()),
+		to:         to,
+		retryDelay: synRTO,
+		done:       make(chan struct{}),
+	}
 	h.dials[d] = true
 	n.stats.Dials++
 	switch {
@@ -132,7 +138,13 @@ func (h *Host) dialStream(ctx context.Context, network string, to netip.AddrPort
 		n.mu.Unlock()
 	}
 	if d.err != nil {
-		return nil, &net.OpError{Op: "dial", Net: network, Source: net.TCPAddrFromAddrPort(d.from), Addr: net.TCPAddrFromAddrPort(to), Err: d.err}
+		return nil, &net.OpError{
+			Op:     "dial",
+			Net:    network,
+			Source: net.TCPAddrFromAddrPort(d.from),
+			Addr:   net.TCPAddrFromAddrPort(to),
+			Err:    d.err,
+		}
 	}
 	return d.conn, nil
 }

@@ -39,7 +39,14 @@ func newGossip(h *memnet.Host) (*gossip, error) {
 		l.Close()
 		return nil, err
 	}
-	g := &gossip{host: h, l: l, pc: pc, packets: make(chan *memberlist.Packet), streams: make(chan net.Conn), stop: make(chan struct{})}
+	g := &gossip{
+		host:    h,
+		l:       l,
+		pc:      pc,
+		packets: make(chan *memberlist.Packet),
+		streams: make(chan net.Conn),
+		stop:    make(chan struct{}),
+	}
 	g.wg.Go(g.accept)
 	g.wg.Go(g.read)
 	return g, nil

@@ -25,11 +25,14 @@ type Config struct {
 	Seed uint64 // of all random decisions; any value
 	Link Link   // quality of every link that SetLink has not given its own
 
-	Window      int           // bytes that a stream takes in one direction before its reader has read any; 0: 256 KiB
-	Backlog     int           // connections that wait for Accept at one listener; more are silently dropped, as Linux does. 0: 128
-	Queue       int           // packets that wait at one socket, or at a paused host; more are dropped. 0: 512
-	DialTimeout time.Duration // after which a dial to silence fails with ETIMEDOUT, if its context does not end earlier; 0: 10 s
-	Timeout     time.Duration // after which a connection whose peer cannot be reached fails with ETIMEDOUT, as keep-alive would do; 0: 30 s
+	Window int // bytes that a stream takes in one direction before its reader has read any; 0: 256 KiB
+	// Connections that wait for Accept at one listener; more are silently dropped, as Linux does. 0: 128.
+	Backlog int
+	Queue   int // packets that wait at one socket, or at a paused host; more are dropped. 0: 512
+	// After which a dial to silence fails with ETIMEDOUT, if its context does not end earlier; 0: 10 s.
+	DialTimeout time.Duration
+	// After which a connection whose peer cannot be reached fails with ETIMEDOUT, as keep-alive would do; 0: 30 s.
+	Timeout time.Duration
 }
 
 // Link is the quality of one direction between two hosts. A host's link to itself is always perfect.
@@ -39,7 +42,9 @@ type Link struct {
 
 	Loss      float64 // chance that a packet is lost; a stream's segment arrives late instead, as if sent again
 	Duplicate float64 // chance that a packet arrives twice; streams: no effect
-	Reorder   float64 // chance that a packet is overtaken by later ones; without it, jitter does not change the order. Streams: no effect
+	// Chance that a packet is overtaken by later ones; without it, jitter does not change the order. Streams: no
+	// effect.
+	Reorder float64
 }
 
 // Retransmission times of streams, as Linux has them.
@@ -66,7 +71,8 @@ type Net struct {
 	cfg   Config
 	start time.Time
 
-	// mu guards everything below, and all hosts, links, connections and sockets. It is held for short work in memory only.
+	// mu guards everything below, and all hosts, links, connections and sockets. It is held for short work in memory
+	// only.
 	mu      sync.Mutex
 	hosts   map[string]*Host
 	byAddr  map[netip.Addr]*Host
@@ -111,9 +117,14 @@ func (n *Net) ensureHost(name string) *Host {
 		k := len(n.hosts) + 1
 		v6 := [16]byte{0: 0xfd, 1: 0x77, 13: byte(k >> 16), 14: byte(k >> 8), 15: byte(k)}
 		h = &Host{
-			net: n, name: name,
-			addr: netip.AddrFrom4([4]byte{10, 77 + byte(k>>16), byte(k >> 8), byte(k)}), addr6: netip.AddrFrom16(v6),
-			listeners: map[netip.AddrPort]*listener{}, sockets: map[netip.AddrPort]*socket{}, dials: map[*dial]bool{}, port: firstPort,
+			net:       n,
+			name:      name,
+			addr:      netip.AddrFrom4([4]byte{10, 77 + byte(k>>16), byte(k >> 8), byte(k)}),
+			addr6:     netip.AddrFrom16(v6),
+			listeners: map[netip.AddrPort]*listener{},
+			sockets:   map[netip.AddrPort]*socket{},
+			dials:     map[*dial]bool{},
+			port:      firstPort,
 		}
 		n.hosts[name], n.byAddr[h.addr], n.byAddr[h.addr6] = h, h, h
 	}
@@ -138,8 +149,8 @@ func (n *Net) SetLinks(q Link) {
 	}
 }
 
-// Partition lets only hosts that share a group reach each other. Hosts that are in no group form a group of their own; a
-// host in two groups reaches both. It replaces an earlier partition and does not change cuts.
+// Partition lets only hosts that share a group reach each other. Hosts that are in no group form a group of their own;
+// a host in two groups reaches both. It replaces an earlier partition and does not change cuts.
 func (n *Net) Partition(groups ...[]string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -65,7 +65,8 @@ func fails(t testing.TB, what string, err, target error) {
 		t.Errorf("%s: %v, want %v", what, err, target)
 	}
 	var ne net.Error
-	if timeout := errors.Is(target, os.ErrDeadlineExceeded) || errors.Is(target, syscall.ETIMEDOUT); timeout && (!errors.As(err, &ne) || !ne.Timeout()) {
+	timeout := errors.Is(target, os.ErrDeadlineExceeded) || errors.Is(target, syscall.ETIMEDOUT)
+	if timeout && (!errors.As(err, &ne) || !ne.Timeout()) {
 		t.Errorf("%s: %v is no timeout", what, err)
 	}
 }
@@ -99,7 +100,11 @@ func TestLatency(t *testing.T) {
 }
 
 func TestStreamsAreCompleteAndInOrder(t *testing.T) {
-	bubble(t, memnet.Config{Seed: 3, Link: memnet.Link{Latency: time.Millisecond, Jitter: 30 * time.Millisecond, Loss: 0.2}, Window: 10_000}, func(t *testing.T, n *memnet.Net) {
+	bubble(t, memnet.Config{
+		Seed:   3,
+		Link:   memnet.Link{Latency: time.Millisecond, Jitter: 30 * time.Millisecond, Loss: 0.2},
+		Window: 10_000,
+	}, func(t *testing.T, n *memnet.Net) {
 		ca, cb := connect(t, n.Host("a"), n.Host("b"))
 		sent := make([]byte, 300_000)
 		rand.NewChaCha8([32]byte{}).Read(sent)
@@ -125,8 +130,8 @@ func TestStreamsAreCompleteAndInOrder(t *testing.T) {
 	})
 }
 
-// Under any network faults, a reader receives a prefix of the written data. Unless the connection fails, it receives the
-// rest once the network recovers.
+// Under any network faults, a reader receives a prefix of the written data. Unless the connection fails, it receives
+// the rest once the network recovers.
 func TestStreamsUnderFaults(t *testing.T) {
 	for seed := range uint64(scale.N(300)) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
@@ -253,7 +258,9 @@ func TestGroups(t *testing.T) {
 				if err == nil {
 					c.Close()
 				}
-				if want := x == y || x == "b" && strings.Contains("ac", y) || y == "b" && strings.Contains("ac", x) || x > "c" && y > "c"; (err == nil) != want {
+				want := x == y || x == "b" && strings.Contains("ac", y) || y == "b" && strings.Contains("ac", x) ||
+					x > "c" && y > "c"
+				if (err == nil) != want {
 					t.Errorf("%s to %s: %v, want reachable: %v", x, y, err, want)
 				}
 			}
@@ -456,7 +463,10 @@ func TestDial(t *testing.T) {
 }
 
 func TestWindow(t *testing.T) {
-	bubble(t, memnet.Config{Window: 1000, Link: memnet.Link{Latency: time.Millisecond}}, func(t *testing.T, n *memnet.Net) {
+	bubble(t, memnet.Config{
+		Window: 1000,
+		Link:   memnet.Link{Latency: time.Millisecond},
+	}, func(t *testing.T, n *memnet.Net) {
 		ca, cb := connect(t, n.Host("a"), n.Host("b"))
 		ca.SetWriteDeadline(time.Now().Add(time.Second))
 		k, err := ca.Write(make([]byte, 5000))
@@ -562,7 +572,8 @@ func TestAddresses(t *testing.T) {
 	n := memnet.New(memnet.Config{DialTimeout: time.Millisecond})
 	defer n.Close()
 	a, b := n.Host("a"), n.Host("b")
-	if a.Addr().String() != "10.77.0.1" || b.Addr().String() != "10.77.0.2" || b.Addr6().String() != "fd77::2" || n.Host("a") != a {
+	if a.Addr().String() != "10.77.0.1" || b.Addr().String() != "10.77.0.2" || b.Addr6().String() != "fd77::2" ||
+		n.Host("a") != a {
 		t.Errorf("hosts %v %v", a, b)
 	}
 	listen := func(h *memnet.Host, network, address string) (string, error) {
@@ -644,7 +655,8 @@ func TestAddresses(t *testing.T) {
 		}
 		local, _, _ := net.SplitHostPort(conn.LocalAddr().String())
 		if local != c.local || conn.RemoteAddr().String() != c.remote {
-			t.Errorf("dial %s %s: %s to %s, want %s to %s", c.network, c.address, local, conn.RemoteAddr(), c.local, c.remote)
+			t.Errorf("dial %s %s: %s to %s, want %s to %s",
+				c.network, c.address, local, conn.RemoteAddr(), c.local, c.remote)
 		}
 		conn.Close()
 	}
@@ -656,7 +668,9 @@ func TestHTTP(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.Copy(w, r.Body) })}
+		srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			io.Copy(w, r.Body)
+		})}
 		served := make(chan error, 1)
 		go func() { served <- srv.Serve(l) }()
 		tr := &http.Transport{DialContext: n.Host("client").DialContext}

@@ -135,7 +135,8 @@ func fates(t *testing.T, seed uint64, names [2]string, link memnet.Link, others 
 		if others { // other traffic must not affect the outcome
 			n.Host("other")
 			for range 100 {
-				packets(t, n.Host("other"), ":0").WriteTo([]byte("x"), net.UDPAddrFromAddrPort(addrPort(n.Host(names[1]), 5)))
+				packets(t, n.Host("other"), ":0").WriteTo([]byte("x"),
+					net.UDPAddrFromAddrPort(addrPort(n.Host(names[1]), 5)))
 			}
 		}
 		pa, pb := packets(t, n.Host(names[0]), ":5"), packets(t, n.Host(names[1]), ":5")

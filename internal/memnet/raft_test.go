@@ -66,10 +66,17 @@ func startRaft(t *testing.T, n *memnet.Net, names ...string) []*raftNode {
 		if err != nil {
 			t.Fatal(err)
 		}
-		conf.Servers = append(conf.Servers, raft.Server{ID: raft.ServerID(name), Address: raft.ServerAddress(l.Addr().String())})
-		nodes = append(nodes, &raftNode{name: name, fsm: &entries{}, transport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-			Logger: hclog.NewNullLogger(), Stream: streams{l, h}, MaxPool: 3, Timeout: time.Second,
-		})})
+		conf.Servers = append(conf.Servers, raft.Server{
+			ID:      raft.ServerID(name),
+			Address: raft.ServerAddress(l.Addr().String()),
+		})
+		nodes = append(nodes, &raftNode{
+			name: name,
+			fsm:  &entries{},
+			transport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+				Logger: hclog.NewNullLogger(), Stream: streams{l, h}, MaxPool: 3, Timeout: time.Second,
+			}),
+		})
 	}
 	for _, x := range nodes {
 		c := raft.DefaultConfig()
@@ -138,8 +145,13 @@ func TestRaftRunsOnIt(t *testing.T) {
 
 				rest := slices.DeleteFunc(slices.Clone(nodes), func(x *raftNode) bool { return x == first })
 				n.Partition([]string{first.name})
-				eventually(t, "the old leader has stepped down", time.Minute, func() bool { return first.State() != raft.Leader })
-				eventually(t, "a leader among the others", time.Minute, func() bool { second = leader(rest...); return second != nil })
+				eventually(t, "the old leader has stepped down", time.Minute, func() bool {
+					return first.State() != raft.Leader
+				})
+				eventually(t, "a leader among the others", time.Minute, func() bool {
+					second = leader(rest...)
+					return second != nil
+				})
 				if err := put(second, "two"); err != nil {
 					t.Fatal(err)
 				}
@@ -150,14 +162,22 @@ func TestRaftRunsOnIt(t *testing.T) {
 				n.Heal()
 				want := []string{"one", "two"}
 				eventually(t, "the same entries everywhere", time.Minute, func() bool {
-					return !slices.ContainsFunc(nodes, func(x *raftNode) bool { return !slices.Equal(x.fsm.all(), want) })
+					return !slices.ContainsFunc(nodes, func(x *raftNode) bool {
+						return !slices.Equal(x.fsm.all(), want)
+					})
 				})
 
 				// The leader loses power.
-				eventually(t, "a leader again", time.Minute, func() bool { first = leader(nodes...); return first != nil })
+				eventually(t, "a leader again", time.Minute, func() bool {
+					first = leader(nodes...)
+					return first != nil
+				})
 				n.Host(first.name).Crash(memnet.Silent)
 				rest = slices.DeleteFunc(slices.Clone(nodes), func(x *raftNode) bool { return x == first })
-				eventually(t, "a leader after the crash", time.Minute, func() bool { second = leader(rest...); return second != nil })
+				eventually(t, "a leader after the crash", time.Minute, func() bool {
+					second = leader(rest...)
+					return second != nil
+				})
 				if err := put(second, "three"); err != nil {
 					t.Fatal(err)
 				}

@@ -31,8 +31,8 @@ func (ns *NS) DialContext(ctx context.Context, network, address string) (c net.C
 	return c, err
 }
 
-// replaceSocket puts a socket of the namespace in the place of one that package net is about to connect. So no thread is made, and
-// none waits for the connection.
+// replaceSocket puts a socket of the namespace in the place of one that package net is about to connect. So no thread
+// is made, and none waits for the connection.
 func (ns *NS) replaceSocket(network, _ string, c syscall.RawConn) error {
 	family, kind := unix.AF_INET, unix.SOCK_STREAM
 	if strings.HasSuffix(network, "6") {
@@ -53,7 +53,9 @@ func (ns *NS) replaceSocket(network, _ string, c syscall.RawConn) error {
 	if kind == unix.SOCK_DGRAM {
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BROADCAST, 1) // as package net does
 	}
-	controlErr := c.Control(func(own uintptr) { err = os.NewSyscallError("dup3", unix.Dup3(fd, int(own), unix.O_CLOEXEC)) })
+	controlErr := c.Control(func(own uintptr) {
+		err = os.NewSyscallError("dup3", unix.Dup3(fd, int(own), unix.O_CLOEXEC))
+	})
 	return errors.Join(controlErr, err)
 }
 

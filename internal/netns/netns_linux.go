@@ -242,17 +242,23 @@ func (ns *NS) Enslave(port, bridge string) error {
 
 // Up brings an interface up.
 func (ns *NS) Up(name string) error {
-	return ns.withLink(name, "bringing up", func(c *rtnetlink.Conn, l rtnetlink.Link) error { return c.SetLinkFlag(l.Index, unix.IFF_UP, true) })
+	return ns.withLink(name, "bringing up", func(c *rtnetlink.Conn, l rtnetlink.Link) error {
+		return c.SetLinkFlag(l.Index, unix.IFF_UP, true)
+	})
 }
 
 // Down takes an interface down.
 func (ns *NS) Down(name string) error {
-	return ns.withLink(name, "taking down", func(c *rtnetlink.Conn, l rtnetlink.Link) error { return c.SetLinkFlag(l.Index, unix.IFF_UP, false) })
+	return ns.withLink(name, "taking down", func(c *rtnetlink.Conn, l rtnetlink.Link) error {
+		return c.SetLinkFlag(l.Index, unix.IFF_UP, false)
+	})
 }
 
 // RemoveLink removes an interface; its pair, where it has one, goes too.
 func (ns *NS) RemoveLink(name string) error {
-	return ns.withLink(name, "removing", func(c *rtnetlink.Conn, l rtnetlink.Link) error { return c.DeleteLink(l.Name) })
+	return ns.withLink(name, "removing", func(c *rtnetlink.Conn, l rtnetlink.Link) error {
+		return c.DeleteLink(l.Name)
+	})
 }
 
 // AddAddr adds an address to an interface. It is usable at once, since duplicate address detection is off.
@@ -266,8 +272,8 @@ func (ns *NS) AddAddr(name string, p netip.Prefix) error {
 	})
 }
 
-// awaitLocalRoute waits until packets for a new IPv6 address are delivered. The kernel adds that route from a work queue, even without
-// duplicate address detection, and drops them until then.
+// awaitLocalRoute waits until packets for a new IPv6 address are delivered. The kernel adds that route from a work
+// queue, even without duplicate address detection, and drops them until then.
 func awaitLocalRoute(c *rtnetlink.Conn, addr netip.Addr) error {
 	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(time.Millisecond) {
 		if r, err := c.LookUpRoute(addr); err == nil && r.Type == rtnetlink.Local {
@@ -279,7 +285,9 @@ func awaitLocalRoute(c *rtnetlink.Conn, addr netip.Addr) error {
 
 // RemoveAddr takes the address from the interface.
 func (ns *NS) RemoveAddr(name string, p netip.Prefix) error {
-	return ns.withLink(name, "removing "+p.String()+" from", func(c *rtnetlink.Conn, l rtnetlink.Link) error { return c.DeleteAddr(addrOnLink(l, p)) })
+	return ns.withLink(name, "removing "+p.String()+" from", func(c *rtnetlink.Conn, l rtnetlink.Link) error {
+		return c.DeleteAddr(addrOnLink(l, p))
+	})
 }
 
 func addrOnLink(l rtnetlink.Link, p netip.Prefix) rtnetlink.Addr {

@@ -297,7 +297,9 @@ func TestBridge(t *testing.T) {
 	var hosts []*netns.NS
 	for i := range 3 {
 		h := newNS(t)
-		if err := errors.Join(netns.Veth(h, "eth0", sw, fmt.Sprint("p", i)), h.AddAddr("eth0", netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)}), 24))); err != nil {
+		err := errors.Join(netns.Veth(h, "eth0", sw, fmt.Sprint("p", i)),
+			h.AddAddr("eth0", netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)}), 24)))
+		if err != nil {
 			t.Fatal(err)
 		}
 		hosts = append(hosts, h)
@@ -340,7 +342,8 @@ func program(t *testing.T, uid uint32, input string, args ...string) *exec.Cmd {
 func users(t *testing.T) []uint32 {
 	t.Helper()
 	users := []uint32{uint32(os.Getuid())}
-	if b, err := os.ReadFile("/proc/self/uid_map"); err == nil && os.Getuid() == 0 && strings.Contains(string(b), "4294967295") {
+	b, err := os.ReadFile("/proc/self/uid_map")
+	if err == nil && os.Getuid() == 0 && strings.Contains(string(b), "4294967295") {
 		users = append(users, 65534)
 	}
 	return users
@@ -437,7 +440,8 @@ func TestDialLeavesThreadsAtHome(t *testing.T) {
 	if open, err := ns.Sockets(); len(open) != 2 {
 		t.Errorf("the namespace has the sockets %q, %v", open, err)
 	}
-	for limit := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) { // those that were thrown away take a moment to end
+	for limit := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) {
+		// Those that were thrown away take a moment to end.
 		threads, _ := filepath.Glob("/proc/self/task/*/ns/net")
 		isInside := func(path string) bool { to, _ := os.Readlink(path); return to == fmt.Sprintf("net:[%d]", ns.ID()) }
 		if !slices.ContainsFunc(threads, isInside) {

@@ -25,9 +25,9 @@ func Permitted() error {
 // Reexec runs this program again, with the same arguments and standard streams and env added to its environment, in a
 // network namespace of its own, and waits for its end. Where the process may not make network namespaces, the child
 // gets a user namespace too, in which it is root. Signals are passed on; the child does not outlive the process.
-// It returns the child's exit code (128 and the signal's number where a signal ended it), or an error where it could not be
-// started. The caller should end then. The child finds env and must not call Reexec again; its loopback interface is
-// up once it has called Loopback.
+// It returns the child's exit code (128 and the signal's number where a signal ended it), or an error where it could
+// not be started. The caller should end then. The child finds env and must not call Reexec again; its loopback
+// interface is up once it has called Loopback.
 //
 // Root is re-executed too, so that the host's own interfaces and rules are never touched.
 func Reexec(env ...string) (code int, err error) {

@@ -7,10 +7,11 @@ import (
 	"syscall"
 )
 
-// Apply applies d atomically as seen by packets: after an error nothing has changed for them. New regular chains and their
-// rules go first, in a transaction that no packet can notice; the rest is one transaction. If d is a Rebuild or does not fit
-// one send, Apply calls fullPlan for the table as it should be after d, loads that as a new generation, and switches to it
-// in one transaction. AddFirst sets and Steps clean up after the change; if only that fails, d is in force despite the error.
+// Apply applies d atomically as seen by packets: after an error nothing has changed for them. New regular chains and
+// their rules go first, in a transaction that no packet can notice; the rest is one transaction. If d is a Rebuild or
+// does not fit one send, Apply calls fullPlan for the table as it should be after d, loads that as a new generation,
+// and switches to it in one transaction. AddFirst sets and Steps clean up after the change; if only that fails, d is in
+// force despite the error.
 //
 // An error other than a lack of permission usually means that the table is not the one d was computed for: call Sync.
 func (c *Conn) Apply(ctx context.Context, d *Delta, fullPlan func() *Plan) error {
@@ -70,7 +71,8 @@ func (c *Conn) applyInStages(ctx context.Context, d *Delta, fullPlan func() *Pla
 	if err := c.applyChainsFirst(ctx, d, fullPlan); err != nil || last == nil || c.gen != gen {
 		return err
 	}
-	return c.applyTransaction(context.WithoutCancel(ctx), last, fullPlan) // the change is in force, so it is too late to cancel
+	// The change is in force, so it is too late to cancel.
+	return c.applyTransaction(context.WithoutCancel(ctx), last, fullPlan)
 }
 
 // applySteps applies d.Steps. It stops early if one of them had to load the full plan.
@@ -80,7 +82,8 @@ func (c *Conn) applySteps(ctx context.Context, d *Delta, fullPlan func() *Plan) 
 		if len(step) == 0 {
 			continue
 		}
-		if err := c.applyInStages(ctx, &Delta{Table: d.Table, Elements: step, EpochMap: d.EpochMap}, fullPlan); err != nil || c.gen != gen {
+		err := c.applyInStages(ctx, &Delta{Table: d.Table, Elements: step, EpochMap: d.EpochMap}, fullPlan)
+		if err != nil || c.gen != gen {
 			return err
 		}
 	}
@@ -144,7 +147,11 @@ func (c *Conn) applyTransaction(ctx context.Context, d *Delta, fullPlan func() *
 		}
 		h := handles[chain][id]
 		if h == 0 && handleErr == nil {
-			handleErr = &Error{Op: "applying to " + c.cfg.Table, At: "no rule " + id + " in chain " + chain, Err: syscall.ENOENT}
+			handleErr = &Error{
+				Op:  "applying to " + c.cfg.Table,
+				At:  "no rule " + id + " in chain " + chain,
+				Err: syscall.ENOENT,
+			}
 		}
 		return h
 	})

@@ -211,11 +211,25 @@ func TestKernelLimits(t *testing.T) {
 	c := openConn(t, h, Config{})
 	p := &Plan{Table: "test",
 		Sets: []Set{{Name: "rates", Key: []Type{TypePort}, Limits: true, Elements: []Element{
-			{Key: string(Bytes(nil).Port(7)), Data: U32(10)}, {Key: string(Bytes(nil).Port(8)), Data: U32(20)}, {Key: string(Bytes(nil).Port(9)), Data: U32(1<<32 - 1)}}}},
+			{Key: string(Bytes(nil).Port(7)), Data: U32(10)},
+			{Key: string(Bytes(nil).Port(8)), Data: U32(20)},
+			{Key: string(Bytes(nil).Port(9)), Data: U32(1<<32 - 1)},
+		}}},
 		Chains: []Chain{{Name: "out", Type: Filter, Hook: Output}},
 	}
 	for port := uint16(7); port < 10; port++ {
-		p.Chains[0].Rules = append(p.Chains[0].Rules, Rule{ID: fmt.Sprint(port), Exprs: []Expr{LoadMeta(L4Proto, R0), Compare(Eq, R0, "\x11"), DstPort(R0), Compare(Eq, R0, string(Bytes(nil).Port(port)[:2])), InSet("rates", R0), Count, Drop}})
+		p.Chains[0].Rules = append(p.Chains[0].Rules, Rule{
+			ID: fmt.Sprint(port),
+			Exprs: []Expr{
+				LoadMeta(L4Proto, R0),
+				Compare(Eq, R0, "\x11"),
+				DstPort(R0),
+				Compare(Eq, R0, string(Bytes(nil).Port(port)[:2])),
+				InSet("rates", R0),
+				Count,
+				Drop,
+			},
+		})
 	}
 	mustSync(t, c, p)
 	began := time.Now()
@@ -244,17 +258,27 @@ func TestKernelLimits(t *testing.T) {
 	}
 }
 
-// Every change advances the epoch, and nothing else does. AddFirst sets can be changed even if old and new ranges overlap.
+// Every change advances the epoch, and nothing else does. AddFirst sets can be changed even if old and new ranges
+// overlap.
 func TestKernelEpochs(t *testing.T) {
 	h := newHost(t)
 	plan := func(n int) *Plan {
-		p := &Plan{Table: "test", Sets: []Set{EpochMap("turns"), {Name: "ports", Key: []Type{TypeMark, TypePort}, Interval: true, AddFirst: true}},
+		p := &Plan{
+			Table: "test",
+			Sets: []Set{
+				EpochMap("turns"),
+				{Name: "ports", Key: []Type{TypeMark, TypePort}, Interval: true, AddFirst: true},
+			},
 			Chains: []Chain{{Name: "in", Type: Filter, Hook: Input, Rules: []Rule{
 				{ID: "begin", Exprs: RecordEpoch("turns", R1)},
 				{ID: "same", Exprs: append(MatchSameEpoch("turns", R0), Count, Accept)},
-				{ID: "other", Exprs: []Expr{Count, Drop}}}}}}
+				{ID: "other", Exprs: []Expr{Count, Drop}}}}},
+		}
 		for i := range n {
-			p.Sets[1].Elements = append(p.Sets[1].Elements, Element{Key: string(Bytes(nil).Mark(uint32(i)).Port(80)), End: string(Bytes(nil).Mark(uint32(i)).Port(uint16(90 + n)))})
+			p.Sets[1].Elements = append(p.Sets[1].Elements, Element{
+				Key: string(Bytes(nil).Mark(uint32(i)).Port(80)),
+				End: string(Bytes(nil).Mark(uint32(i)).Port(uint16(90 + n))),
+			})
 		}
 		return p
 	}

@@ -134,8 +134,8 @@ func (t *batch) delChain(name string) {
 	})
 }
 
-// ownRuleTag marks our rules in their user data. The nft tool does not write it. Rules that nft loaded from a listing have
-// our comments but other expressions, and must be replaced.
+// ownRuleTag marks our rules in their user data. The nft tool does not write it. Rules that nft loaded from a listing
+// have our comments but other expressions, and must be replaced.
 const ownRuleTag = 0x63
 
 // addRule inserts a rule before the rule with the handle before, or appends it if that is 0. chain is the name in the
@@ -158,7 +158,9 @@ func (t *batch) addRule(chain string, r *Rule, before uint64) {
 			return b
 		})
 		c := r.ID + " " + r.exprDigest() + " g" + strconv.Itoa(int(t.gen))
-		return appendAttr(b, unix.NFTA_RULE_USERDATA, append(append([]byte{0, byte(len(c) + 1)}, c...), 0, ownRuleTag, 0)) // a comment, as nft writes it
+		// A comment, as nft writes it.
+		return appendAttr(b, unix.NFTA_RULE_USERDATA,
+			append(append([]byte{0, byte(len(c) + 1)}, c...), 0, ownRuleTag, 0))
 	})
 }
 
@@ -220,7 +222,9 @@ func (t *batch) addSet(s *Set) {
 				if s.Interval && len(s.Key) > 1 {
 					b = appendNested(b, nftables.NFTA_SET_DESC_CONCAT, func(b []byte) []byte {
 						for _, f := range s.Key {
-							b = appendNested(b, unix.NFTA_LIST_ELEM, func(b []byte) []byte { return appendU32(b, attrSetFieldLen, uint32(typeInfos[f].len)) })
+							b = appendNested(b, unix.NFTA_LIST_ELEM, func(b []byte) []byte {
+								return appendU32(b, attrSetFieldLen, uint32(typeInfos[f].len))
+							})
 						}
 						return b
 					})
@@ -229,7 +233,8 @@ func (t *batch) addSet(s *Set) {
 			})
 		}
 		// The byte order in which nft prints and sorts keys and data: 1 host order, 2 network order.
-		b = appendAttr(b, unix.NFTA_SET_USERDATA, appendUserData(appendUserData(nil, 0, listingByteOrder(s.Key)), 1, listingByteOrder(s.Data)))
+		b = appendAttr(b, unix.NFTA_SET_USERDATA,
+			appendUserData(appendUserData(nil, 0, listingByteOrder(s.Key)), 1, listingByteOrder(s.Data)))
 		if s.Counter {
 			b = t.appendExpr(b, attrSetExpr, Count)
 		} else if s.Limits {
@@ -240,7 +245,8 @@ func (t *batch) addSet(s *Set) {
 }
 
 func listingByteOrder(fields []Type) uint32 {
-	if len(fields) == 1 && (fields[0] == TypeMark || fields[0] == TypePriority || fields[0] == TypeIfIndex || fields[0] == TypeIfName) {
+	if len(fields) == 1 && (fields[0] == TypeMark || fields[0] == TypePriority || fields[0] == TypeIfIndex ||
+		fields[0] == TypeIfName) {
 		return 1
 	}
 	return 2

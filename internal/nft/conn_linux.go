@@ -20,8 +20,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Conn reads and changes one table in one network namespace. It is safe for concurrent use; calls are serialized. Contexts
-// are checked before each transaction or dump, but do not interrupt the kernel.
+// Conn reads and changes one table in one network namespace. It is safe for concurrent use; calls are serialized.
+// Contexts are checked before each transaction or dump, but do not interrupt the kernel.
 type Conn struct {
 	cfg     Config
 	lib     *nftables.Conn // for operations on the table as a whole
@@ -45,7 +45,11 @@ type Conn struct {
 // Open opens a socket in a network namespace; it changes nothing.
 func Open(cfg Config) (*Conn, error) {
 	if !ValidTableName(cfg.Table) {
-		return nil, &clusterparts.FieldError{Object: "nft.Config", Path: "Table", Reason: "must be 1 to 100 letters, digits, '-', '_'"}
+		return nil, &clusterparts.FieldError{
+			Object: "nft.Config",
+			Path:   "Table",
+			Reason: "must be 1 to 100 letters, digits, '-', '_'",
+		}
 	}
 	var fd int
 	if cfg.NetNS != "" {
@@ -127,8 +131,8 @@ func (c *Conn) Close() error {
 	return err
 }
 
-// Available checks that nftables with NAT is usable in a network namespace, given as in Config. It creates and deletes a
-// table in one transaction, so the table is never visible.
+// Available checks that nftables with NAT is usable in a network namespace, given as in Config. It creates and deletes
+// a table in one transaction, so the table is never visible.
 func Available(netns string) error {
 	c, err := Open(Config{NetNS: netns, Table: "clusterparts-try-" + strconv.Itoa(os.Getpid())})
 	if err != nil {
@@ -139,7 +143,8 @@ func Available(netns string) error {
 	t.addTable()
 	t.addChain(&Chain{Name: "in", Type: Nat, Hook: Prerouting, Priority: PriorityDNAT})
 	t.addChain(&Chain{Name: "out", Type: Nat, Hook: Postrouting, Priority: PrioritySNAT})
-	for chain, last := range map[string]Expr{"in": IPv4.DNAT(R0, R1), "out": Masquerade} { // each needs its own kernel module
+	for chain, last := range map[string]Expr{"in": IPv4.DNAT(R0, R1), "out": Masquerade} {
+		// Each needs its own kernel module.
 		t.addRule(chain, &Rule{ID: "try", Exprs: append(IPv4.Match(), IPv4.SrcAddr(R0), SrcPort(R1), RandomBelow(2, R2),
 			JenkinsHash(R0, 4, 0, 2, R2), SrcAddrType(R2), LoadCt(CtState, R2), last)}, 0)
 	}
@@ -148,11 +153,16 @@ func Available(netns string) error {
 }
 
 func (c *Conn) newBatch(gen uint8) *batch {
-	return &batch{table: c.cfg.Table, gen: gen, unversioned: c.unversioned, maxListBytes: min(maxElementListBytes, c.maxSend/4)}
+	return &batch{
+		table:        c.cfg.Table,
+		gen:          gen,
+		unversioned:  c.unversioned,
+		maxListBytes: min(maxElementListBytes, c.maxSend/4),
+	}
 }
 
-// sendBatch runs a transaction. The kernel processes it before the send returns, so its answers are ready to be read: one
-// acknowledgement, or the errors.
+// sendBatch runs a transaction. The kernel processes it before the send returns, so its answers are ready to be read:
+// one acknowledgement, or the errors.
 func (c *Conn) sendBatch(t *batch, op string) error {
 	if t.err != nil {
 		return fmt.Errorf("nft: %s: encoding a rule: %w", op, t.err)
@@ -211,7 +221,8 @@ func (c *Conn) receiveMessages(f func(typ, flags uint16, seq uint32, body []byte
 			if l < 16 || l > len(b) {
 				return errTruncated
 			}
-			more = f(binary.NativeEndian.Uint16(b[4:]), binary.NativeEndian.Uint16(b[6:]), binary.NativeEndian.Uint32(b[8:]), b[16:l])
+			more = f(binary.NativeEndian.Uint16(b[4:]), binary.NativeEndian.Uint16(b[6:]),
+				binary.NativeEndian.Uint32(b[8:]), b[16:l])
 			b = b[min(alignedLen(l), len(b)):]
 		}
 	}
@@ -221,7 +232,8 @@ func (c *Conn) receiveMessages(f func(typ, flags uint16, seq uint32, body []byte
 // drainSocket discards the answers that remain after an error.
 func (c *Conn) drainSocket() {
 	for err := error(nil); err == nil; {
-		if cerr := c.raw.Control(func(fd uintptr) { _, _, err = unix.Recvfrom(int(fd), c.recvBuf, unix.MSG_DONTWAIT) }); cerr != nil {
+		cerr := c.raw.Control(func(fd uintptr) { _, _, err = unix.Recvfrom(int(fd), c.recvBuf, unix.MSG_DONTWAIT) })
+		if cerr != nil {
 			return
 		}
 		if errors.Is(err, unix.EINTR) || errors.Is(err, unix.ENOBUFS) {
@@ -232,8 +244,18 @@ func (c *Conn) drainSocket() {
 
 // describeFailure names the message of the batch that an error refers to, and adds the kernel's own text.
 func (t *batch) describeFailure(seq uint32, body []byte) string {
-	kinds := map[uint16]string{msgNewTable: "new table", msgDelTable: "delete table", msgNewChain: "new chain", msgDelChain: "delete chain",
-		msgNewRule: "new rule", msgDelRule: "delete rule", msgNewSet: "new set", msgDelSet: "delete set", msgNewElem: "new elements", msgDelElem: "delete elements"}
+	kinds := map[uint16]string{
+		msgNewTable: "new table",
+		msgDelTable: "delete table",
+		msgNewChain: "new chain",
+		msgDelChain: "delete chain",
+		msgNewRule:  "new rule",
+		msgDelRule:  "delete rule",
+		msgNewSet:   "new set",
+		msgDelSet:   "delete set",
+		msgNewElem:  "new elements",
+		msgDelElem:  "delete elements",
+	}
 	s := ""
 	for b, i := t.buf, uint32(0); len(b) >= 20; i++ {
 		l := int(binary.NativeEndian.Uint32(b))
@@ -243,7 +265,8 @@ func (t *batch) describeFailure(seq uint32, body []byte) string {
 			var names []string
 			_ = eachAttr(b[20:l], func(a uint16, d []byte) {
 				isName := a == 2 || a == 3 && (typ == msgNewChain || typ == msgDelChain) // of a set or chain
-				if n := decodeString(d); isName && len(n) < 120 && strings.IndexFunc(n, func(r rune) bool { return r < 33 || r > 126 }) < 0 {
+				n := decodeString(d)
+				if isName && len(n) < 120 && strings.IndexFunc(n, func(r rune) bool { return r < 33 || r > 126 }) < 0 {
 					names = append(names, n)
 				}
 			})

@@ -67,7 +67,8 @@ func decodeRule(b []byte) (r kernelRule, err error) {
 			marked := false
 			for len(d) >= 2 && len(d) >= 2+int(d[1]) { // libnftnl's format: type, length, value
 				marked = marked || d[0] == ownRuleTag
-				if f := strings.Fields(decodeString(d[2 : 2+int(d[1])])); d[0] == 0 && len(f) == 3 && strings.HasPrefix(f[2], "g") {
+				f := strings.Fields(decodeString(d[2 : 2+int(d[1])]))
+				if d[0] == 0 && len(f) == 3 && strings.HasPrefix(f[2], "g") {
 					if g, e := strconv.Atoi(f[2][1:]); e == nil && g >= 0 && g <= 1 {
 						r.ID, r.storedDigest, r.gen = f[0], f[1], g
 					}
@@ -129,7 +130,9 @@ func decodeSet(b []byte) (table string, s Set, err error) {
 		case unix.NFTA_SET_FLAGS:
 			f := decodeU32(d)
 			isMap = f&unix.NFT_SET_MAP != 0
-			s.Interval, s.Timeouts, s.Dynamic = f&unix.NFT_SET_INTERVAL != 0, f&unix.NFT_SET_TIMEOUT != 0, f&unix.NFT_SET_EVAL != 0
+			s.Interval = f&unix.NFT_SET_INTERVAL != 0
+			s.Timeouts = f&unix.NFT_SET_TIMEOUT != 0
+			s.Dynamic = f&unix.NFT_SET_EVAL != 0
 		case unix.NFTA_SET_KEY_TYPE:
 			keyMagic = decodeU32(d)
 		case unix.NFTA_SET_DATA_TYPE:

@@ -7,14 +7,15 @@ import (
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
-// Delta is the change from one state of a table to another. A caller that knows what changed may build one directly. It is
-// applied atomically, so the order of its parts does not matter.
+// Delta is the change from one state of a table to another. A caller that knows what changed may build one directly. It
+// is applied atomically, so the order of its parts does not matter.
 type Delta struct {
 	Table string
 
-	NewTable  bool
-	Wake      bool // the table is dormant: activate it after the other changes
-	Rebuild   bool // load the full plan as a new generation, as needed when the definition of a set or base chain changes
+	NewTable bool
+	Wake     bool // the table is dormant: activate it after the other changes
+	// Load the full plan as a new generation, as needed when the definition of a set or base chain changes.
+	Rebuild   bool
 	AddSets   []Set
 	AddChains []Chain // without rules
 	DelRules  []RuleRef
@@ -24,8 +25,8 @@ type Delta struct {
 	DelChains []string
 	DelSets   []string
 
-	// Steps, in a delta that changes only elements, are applied in order instead of Elements, and must have the same result. Only
-	// one of them may make a difference to packets.
+	// Steps, in a delta that changes only elements, are applied in order instead of Elements, and must have the same
+	// result. Only one of them may make a difference to packets.
 	Steps [][]ElementDelta
 }
 
@@ -48,15 +49,20 @@ type ElementDelta struct {
 
 // Empty reports whether the delta changes nothing.
 func (d *Delta) Empty() bool {
-	return d == nil || !d.NewTable && !d.Wake && !d.Rebuild && len(d.AddSets)+len(d.AddChains)+len(d.DelRules)+len(d.AddRules)+
-		len(d.Elements)+len(d.DelChains)+len(d.DelSets) == 0
+	return d == nil || !d.NewTable && !d.Wake && !d.Rebuild &&
+		len(d.AddSets)+len(d.AddChains)+len(d.DelRules)+len(d.AddRules)+
+			len(d.Elements)+len(d.DelChains)+len(d.DelSets) == 0
 }
 
 // Equal reports whether two deltas make the same changes, in any order.
 func (d *Delta) Equal(e *Delta) bool {
 	return d.NewTable == e.NewTable && d.Wake == e.Wake && d.Rebuild == e.Rebuild &&
-		slices.Equal(sortedKeysOf(d.AddSets, func(s Set) string { return s.Name }), sortedKeysOf(e.AddSets, func(s Set) string { return s.Name })) &&
-		slices.Equal(sortedKeysOf(d.AddChains, func(c Chain) string { return c.Name }), sortedKeysOf(e.AddChains, func(c Chain) string { return c.Name })) &&
+		slices.Equal(sortedKeysOf(d.AddSets, func(s Set) string {
+			return s.Name
+		}), sortedKeysOf(e.AddSets, func(s Set) string { return s.Name })) &&
+		slices.Equal(sortedKeysOf(d.AddChains, func(c Chain) string {
+			return c.Name
+		}), sortedKeysOf(e.AddChains, func(c Chain) string { return c.Name })) &&
 		slices.Equal(sortedKeysOf(d.DelRules, ruleRefKey), sortedKeysOf(e.DelRules, ruleRefKey)) &&
 		slices.Equal(sortedKeysOf(d.AddRules, ruleAddKey), sortedKeysOf(e.AddRules, ruleAddKey)) &&
 		slices.Equal(slices.Sorted(slices.Values(d.DelChains)), slices.Sorted(slices.Values(e.DelChains))) &&
@@ -82,17 +88,19 @@ func sortedKeysOf[T any](in []T, name func(T) string) []string {
 func sameElements(a, b []ElementDelta) bool {
 	byName := func(x, y ElementDelta) int { return strings.Compare(x.Set.Name, y.Set.Name) }
 	alike := func(x, y Element) bool { return compareElements(x, y) == 0 && x.sameValue(&y) }
-	return slices.EqualFunc(sorting.Collect(slices.Values(a), byName), sorting.Collect(slices.Values(b), byName), func(x, y ElementDelta) bool {
-		return x.Set.Name == y.Set.Name && slices.EqualFunc(x.Del, y.Del, alike) && slices.EqualFunc(x.Add, y.Add, alike)
-	})
+	return slices.EqualFunc(sorting.Collect(slices.Values(a), byName), sorting.Collect(slices.Values(b), byName),
+		func(x, y ElementDelta) bool {
+			return x.Set.Name == y.Set.Name && slices.EqualFunc(x.Del, y.Del, alike) &&
+				slices.EqualFunc(x.Add, y.Add, alike)
+		})
 }
 
 // splitNewChains separates what must be committed first: new regular chains, their rules, and new sets. first is nil if
 // there are no such chains.
 //
 // A packet runs the rules that were committed when it entered the hook, but sees the current elements of sets. If a
-// transaction commits in between, a verdict map can send it to a new chain that is still empty for this packet, and it would
-// bypass every rule.
+// transaction commits in between, a verdict map can send it to a new chain that is still empty for this packet, and it
+// would bypass every rule.
 func (d *Delta) splitNewChains() (first, rest *Delta) {
 	ahead := map[string]bool{}
 	for i := range d.AddChains {
@@ -127,7 +135,9 @@ func (d *Delta) splitAddFirst() (first, rest *Delta) {
 	f, r := Delta{Table: d.Table}, *d
 	r.Elements = nil
 	for _, e := range d.Elements {
-		if e.Set.AddFirst && len(e.Add) > 0 && !slices.ContainsFunc(d.AddSets, func(s Set) bool { return s.Name == e.Set.Name }) {
+		if e.Set.AddFirst && len(e.Add) > 0 && !slices.ContainsFunc(d.AddSets, func(s Set) bool {
+			return s.Name == e.Set.Name
+		}) {
 			f.Elements = append(f.Elements, ElementDelta{Set: e.Set, Add: e.Add})
 			e.Add = nil
 		}
@@ -158,13 +168,17 @@ func (d *Delta) splitDeleteLast() (rest, last *Delta) {
 	return &r, &l
 }
 
-// escapesEpoch reports whether d changes an interval set in the transaction that advances the epoch, which does not cover it.
+// escapesEpoch reports whether d changes an interval set in the transaction that advances the epoch, which does not
+// cover it.
 func (d *Delta) escapesEpoch() bool {
-	return d.EpochMap != nil && slices.ContainsFunc(d.Elements, func(e ElementDelta) bool { return e.Set.Interval && !e.Set.AddFirst })
+	return d.EpochMap != nil && slices.ContainsFunc(d.Elements, func(e ElementDelta) bool {
+		return e.Set.Interval && !e.Set.AddFirst
+	})
 }
 
-// Diff returns the change from old to new. Both must be valid; old may have been read from the kernel, and is nil if the
-// table does not exist. Diff is linear in the number of elements, so to change a few of many, build the Delta directly.
+// Diff returns the change from old to new. Both must be valid; old may have been read from the kernel, and is nil if
+// the table does not exist. Diff is linear in the number of elements, so to change a few of many, build the Delta
+// directly.
 func Diff(old, new *Plan) *Delta {
 	d := &Delta{Table: new.Table, NewTable: old == nil, Wake: old != nil && old.Dormant}
 	if old == nil {
@@ -194,7 +208,8 @@ func Diff(old, new *Plan) *Delta {
 	for i := range old.Sets {
 		if o := &old.Sets[i]; new.Set(o.Name) == nil {
 			d.DelSets = append(d.DelSets, o.Name)
-			if o.isVerdictMap() && o.Key != nil && len(o.Elements) > 0 { // so that the chains they refer to can be deleted
+			if o.isVerdictMap() && o.Key != nil && len(o.Elements) > 0 {
+				// So that the chains they refer to can be deleted.
 				d.Elements = append(d.Elements, ElementDelta{Set: o, Del: o.Elements})
 			}
 		}

@@ -88,7 +88,10 @@ func TestSplitNewChains(t *testing.T) {
 // New elements of AddFirst sets are sent first and old ones last, and nothing else is.
 func TestSplitAddFirst(t *testing.T) {
 	early := func(keys ...string) *Plan {
-		p := &Plan{Table: "t", Sets: []Set{{Name: "late", Key: []Type{TypePort}}, {Name: "soon", Key: []Type{TypePort}, AddFirst: true}}}
+		p := &Plan{
+			Table: "t",
+			Sets:  []Set{{Name: "late", Key: []Type{TypePort}}, {Name: "soon", Key: []Type{TypePort}, AddFirst: true}},
+		}
 		for i := range p.Sets {
 			for _, k := range keys {
 				p.Sets[i].Elements = append(p.Sets[i].Elements, Element{Key: k + "\x00\x00\x00"})
@@ -97,17 +100,24 @@ func TestSplitAddFirst(t *testing.T) {
 		return p
 	}
 	first, rest := Diff(early("a", "b"), early("b", "c")).splitAddFirst()
-	if first == nil || len(first.Elements) != 1 || first.Elements[0].Set.Name != "soon" || len(first.Elements[0].Del) != 0 || len(first.Elements[0].Add) != 1 {
+	if first == nil || len(first.Elements) != 1 || first.Elements[0].Set.Name != "soon" ||
+		len(first.Elements[0].Del) != 0 || len(first.Elements[0].Add) != 1 {
 		t.Fatalf("first %v", first)
 	}
-	if len(rest.Elements) != 2 || len(rest.Elements[0].Add) != 1 || len(rest.Elements[0].Del) != 1 || len(rest.Elements[1].Add) != 0 || len(rest.Elements[1].Del) != 1 {
+	if len(rest.Elements) != 2 || len(rest.Elements[0].Add) != 1 || len(rest.Elements[0].Del) != 1 ||
+		len(rest.Elements[1].Add) != 0 || len(rest.Elements[1].Del) != 1 {
 		t.Errorf("rest %v", rest)
 	}
 	rest, last := rest.splitDeleteLast()
-	if last == nil || len(last.Elements) != 1 || last.Elements[0].Set.Name != "soon" || len(rest.Elements) != 1 || rest.Elements[0].Set.Name != "late" {
+	if last == nil || len(last.Elements) != 1 || last.Elements[0].Set.Name != "soon" || len(rest.Elements) != 1 ||
+		rest.Elements[0].Set.Name != "late" {
 		t.Errorf("rest %v, last %v", rest, last)
 	}
-	for _, d := range []*Delta{Diff(nil, early("a")), Diff(early("a", "b"), early("a")), Diff(&Plan{Table: "t"}, early("a"))} {
+	for _, d := range []*Delta{
+		Diff(nil, early("a")),
+		Diff(early("a", "b"), early("a")),
+		Diff(&Plan{Table: "t"}, early("a")),
+	} {
 		if first, rest := d.splitAddFirst(); first != nil || rest != d {
 			t.Errorf("%v: first %v", d, first)
 		}
@@ -125,9 +135,15 @@ func TestDiffKeepsRules(t *testing.T) {
 	for _, c := range []struct {
 		old, new string
 		changes  int
-	}{{"abc", "abc", 0}, {"abc", "ac", 1}, {"abc", "xabcy", 2}, {"abc", "acb", 2}, {"abcdef", "abxdef", 2}, {"", "ab", 2}, {"ab", "", 2}} {
+	}{
+		{"abc", "abc", 0}, {"abc", "ac", 1}, {"abc", "xabcy", 2}, {"abc", "acb", 2}, {"abcdef", "abxdef", 2},
+		{"", "ab", 2}, {"ab", "", 2},
+	} {
 		chain := []Chain{{Name: "c", Rules: rules(c.old)}}
-		d := Diff(&Plan{Table: "t", Chains: chain}, &Plan{Table: "t", Chains: []Chain{{Name: "c", Rules: rules(c.new)}}})
+		d := Diff(&Plan{Table: "t", Chains: chain}, &Plan{
+			Table:  "t",
+			Chains: []Chain{{Name: "c", Rules: rules(c.new)}},
+		})
 		if n := len(d.AddRules) + len(d.DelRules); n != c.changes {
 			t.Errorf("%s to %s: %d changes, want %d:\n%v", c.old, c.new, n, c.changes, d)
 		}

@@ -11,15 +11,15 @@
 // Guidelines for the design of a table, all based on measurements:
 //   - Keep the number of chains and sets constant, and put whatever grows into elements. The kernel searches chains and
 //     sets linearly.
-//   - Avoid large verdict maps: the kernel walks the whole map when one element changes. Map to a number first, and from
-//     that to a chain with a small verdict map.
-//   - Put a map's value or a random number into a key only with [Move] or [MapGetIntoKey]. Otherwise the nft tool aborts
-//     when it lists the rule, or cannot load its listing. What it loads then behaves differently until the Owner repairs
-//     it. Rules that must work as loaded, like those of zones, carry such values in the packet's priority instead. Test
-//     each table with nstest's Ruleset.
+//   - Avoid large verdict maps: the kernel walks the whole map when one element changes. Map to a number first, and
+//     from that to a chain with a small verdict map.
+//   - Put a map's value or a random number into a key only with [Move] or [MapGetIntoKey]. Otherwise the nft tool
+//     aborts when it lists the rule, or cannot load its listing. What it loads then behaves differently until the Owner
+//     repairs it. Rules that must work as loaded, like those of zones, carry such values in the packet's priority
+//     instead. Test each table with nstest's Ruleset.
 //   - A chain and its rules must exist before a verdict map refers to it. [Conn.Apply] ensures that.
-//   - If a missed lookup matters, delete a chain or set in a later transaction than its last reference: a packet may have
-//     just read that reference.
+//   - If a missed lookup matters, delete a chain or set in a later transaction than its last reference: a packet may
+//     have just read that reference.
 //   - Use interval sets of several fields (pipapo) only for what changes rarely: each transaction that touches one
 //     copies it whole.
 package nft

@@ -14,7 +14,8 @@ var ErrInUse = errors.New("nft: the table is in use")
 var ErrInterrupted = errors.New("nft: the table kept changing while it was read")
 
 // Error is an error returned by the kernel. It matches os.ErrPermission if the process lacks CAP_NET_ADMIN in the user
-// namespace that owns the network namespace, and errors.ErrUnsupported if the kernel lacks nf_tables or one of its modules.
+// namespace that owns the network namespace, and errors.ErrUnsupported if the kernel lacks nf_tables or one of its
+// modules.
 type Error struct {
 	Op  string // what was tried: "opening a socket", "applying to clusterparts-proxy"
 	At  string // the message that failed, if known
@@ -52,5 +53,6 @@ func (e *Error) Unwrap() error { return e.Err }
 
 // Is makes the errors of a kernel without nftables match errors.ErrUnsupported.
 func (e *Error) Is(target error) bool {
-	return target == errors.ErrUnsupported && (e.Err == syscall.EPROTONOSUPPORT || e.Err == syscall.EAFNOSUPPORT || e.isMissingModule())
+	return target == errors.ErrUnsupported &&
+		(e.Err == syscall.EPROTONOSUPPORT || e.Err == syscall.EAFNOSUPPORT || e.isMissingModule())
 }

@@ -13,7 +13,11 @@ func TestMissingModule(t *testing.T) {
 	if !errors.Is(err, errors.ErrUnsupported) || !strings.Contains(err.Error(), "nft_numgen") {
 		t.Error(err)
 	}
-	if err := error(&Error{Op: "applying", At: "delete elements test", Err: syscall.ENOENT}); errors.Is(err, errors.ErrUnsupported) {
+	if err := error(&Error{
+		Op:  "applying",
+		At:  "delete elements test",
+		Err: syscall.ENOENT,
+	}); errors.Is(err, errors.ErrUnsupported) {
 		t.Errorf("%v is called unsupported", err)
 	}
 }

@@ -214,7 +214,12 @@ func NotInSet(set string, key Reg) Expr {
 //
 //go:noinline
 func MapGet(set string, key, to Reg) Expr {
-	return &Lookup{SetName: set, SourceRegister: key.kernelNumber(), IsDestRegSet: true, DestRegister: to.kernelNumber()}
+	return &Lookup{
+		SetName:        set,
+		SourceRegister: key.kernelNumber(),
+		IsDestRegSet:   true,
+		DestRegister:   to.kernelNumber(),
+	}
 }
 
 // VerdictMap applies the verdict that a map has for the key. After a miss the next rule runs.
@@ -233,12 +238,23 @@ const (
 // UpdateMap adds an element to a Dynamic map, or restarts the timeout of an existing one, which keeps its value. If the
 // map is full, the rule ends.
 func UpdateMap(set string, key, value Reg, timeout time.Duration) Expr {
-	return &Dynset{Operation: DynsetUpdate, SetName: set, SrcRegKey: key.kernelNumber(), SrcRegData: value.kernelNumber(), Timeout: timeout}
+	return &Dynset{
+		Operation:  DynsetUpdate,
+		SetName:    set,
+		SrcRegKey:  key.kernelNumber(),
+		SrcRegData: value.kernelNumber(),
+		Timeout:    timeout,
+	}
 }
 
 // DeleteFromMap deletes an element of a Dynamic map. The kernel requires a loaded value register, but ignores it.
 func DeleteFromMap(set string, key, value Reg) Expr {
-	return &Dynset{Operation: DynsetDelete, SetName: set, SrcRegKey: key.kernelNumber(), SrcRegData: value.kernelNumber()}
+	return &Dynset{
+		Operation:  DynsetDelete,
+		SetName:    set,
+		SrcRegKey:  key.kernelNumber(),
+		SrcRegData: value.kernelNumber(),
+	}
 }
 
 // NumgenRandom is the Type of a Numgen that draws random numbers.
@@ -251,7 +267,13 @@ func RandomBelow(n uint32, to Reg) Expr {
 
 // JenkinsHash loads the hash of length bytes that start at register from, modulo mod.
 func JenkinsHash(from Reg, length, seed, mod uint32, to Reg) Expr {
-	return &Hash{SourceRegister: from.kernelNumber(), Length: length, Seed: seed, Modulus: mod, DestRegister: to.kernelNumber()}
+	return &Hash{
+		SourceRegister: from.kernelNumber(),
+		Length:         length,
+		Seed:           seed,
+		Modulus:        mod,
+		DestRegister:   to.kernelNumber(),
+	}
 }
 
 var (
@@ -302,7 +324,8 @@ func ReversePath(to Reg) Expr {
 	return &Fib{ResultOIF: true, FlagSADDR: true, FlagIIF: true, Register: to.kernelNumber()}
 }
 
-// Concat is slices.Concat. Like the commonest constructors above it is not inlined, since rules are built in hundreds of places.
+// Concat is slices.Concat. Like the commonest constructors above it is not inlined, since rules are built in hundreds
+// of places.
 //
 //go:noinline
 func Concat[E any](lists ...[]E) []E { return slices.Concat(lists...) }

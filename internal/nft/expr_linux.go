@@ -47,8 +47,8 @@ type (
 	VerdictKind = expr.VerdictKind
 )
 
-// encodeExpr returns the netlink attributes of e. The result must not be modified. kernelName maps the names of sets and
-// chains to those of a generation.
+// encodeExpr returns the netlink attributes of e. The result must not be modified. kernelName maps the names of sets
+// and chains to those of a generation.
 func encodeExpr(e Expr, kernelName func(string) string) ([]byte, error) {
 	switch e := e.(type) {
 	case *Lookup:
@@ -75,7 +75,8 @@ func encodeExpr(e Expr, kernelName func(string) string) ([]byte, error) {
 	case *Immediate:
 		return cachedEncoding(immediateKey{e.Register, string(e.Data)}, func() Expr { return e })
 	case *Bitwise:
-		return cachedEncoding(bitwiseKey{e.SourceRegister, e.DestRegister, e.Len, string(e.Mask), string(e.Xor)}, func() Expr { return e })
+		return cachedEncoding(bitwiseKey{e.SourceRegister, e.DestRegister, e.Len, string(e.Mask), string(e.Xor)},
+			func() Expr { return e })
 	case *Payload:
 		return cachedEncoding(*e, func() Expr { return e })
 	case *Meta:
@@ -189,7 +190,10 @@ func canonicalAttrs(e Expr, attrs []netlink.Attribute) []netlink.Attribute {
 			omitIfZero = []uint16{unix.NFTA_REJECT_ICMP_CODE}
 		}
 	case *Lookup:
-		order := []uint16{unix.NFTA_LOOKUP_SREG, unix.NFTA_LOOKUP_DREG, unix.NFTA_LOOKUP_SET, unix.NFTA_LOOKUP_SET_ID, unix.NFTA_LOOKUP_FLAGS}
+		order := []uint16{
+			unix.NFTA_LOOKUP_SREG, unix.NFTA_LOOKUP_DREG, unix.NFTA_LOOKUP_SET, unix.NFTA_LOOKUP_SET_ID,
+			unix.NFTA_LOOKUP_FLAGS,
+		}
 		position = func(a netlink.Attribute) int { return slices.Index(order, a.Type) }
 	}
 	sorting.Stable(attrs, func(a, b netlink.Attribute) int { return cmp.Compare(position(a), position(b)) })

@@ -17,8 +17,26 @@ type IPFamily struct {
 
 // The two families.
 var (
-	IPv4 = &IPFamily{Index: 0, Suffix: "4", AddrType: TypeIPv4, Words: 1, NFProto: 2, srcOffset: 12, dstOffset: 16, ctDstKey: CtDst4}
-	IPv6 = &IPFamily{Index: 1, Suffix: "6", AddrType: TypeIPv6, Words: 4, NFProto: 10, srcOffset: 8, dstOffset: 24, ctDstKey: CtDst6}
+	IPv4 = &IPFamily{
+		Index:     0,
+		Suffix:    "4",
+		AddrType:  TypeIPv4,
+		Words:     1,
+		NFProto:   2,
+		srcOffset: 12,
+		dstOffset: 16,
+		ctDstKey:  CtDst4,
+	}
+	IPv6 = &IPFamily{
+		Index:     1,
+		Suffix:    "6",
+		AddrType:  TypeIPv6,
+		Words:     4,
+		NFProto:   10,
+		srcOffset: 8,
+		dstOffset: 24,
+		ctDstKey:  CtDst6,
+	}
 
 	IPFamilies = [...]*IPFamily{IPv4, IPv6}
 )
@@ -56,7 +74,12 @@ const natDestination = 1 // NFT_NAT_DNAT
 
 // DNAT translates the connection's destination to the address and port in the given registers.
 func (f *IPFamily) DNAT(addr, port Reg) Expr {
-	return &NAT{Type: natDestination, Family: uint32(f.NFProto), RegAddrMin: addr.kernelNumber(), RegProtoMin: port.kernelNumber()}
+	return &NAT{
+		Type:        natDestination,
+		Family:      uint32(f.NFProto),
+		RegAddrMin:  addr.kernelNumber(),
+		RegProtoMin: port.kernelNumber(),
+	}
 }
 
 // DNATAddr translates the connection's destination address, and keeps the port.

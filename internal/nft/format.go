@@ -28,7 +28,10 @@ func (p *Plan) String() string {
 		for _, f := range []struct {
 			on   bool
 			name string
-		}{{s.Interval, "interval"}, {s.Timeouts, "timeouts"}, {s.Counter, "counter"}, {s.Limits, "limits"}, {s.Dynamic, "dynamic"}} {
+		}{
+			{s.Interval, "interval"}, {s.Timeouts, "timeouts"}, {s.Counter, "counter"}, {s.Limits, "limits"},
+			{s.Dynamic, "dynamic"},
+		} {
 			if f.on {
 				b.WriteString(" " + f.name)
 			}
@@ -244,11 +247,13 @@ func FormatExpr(e Expr) string {
 		if e.Operation == DynsetDelete {
 			return fmt.Sprintf("delete %s[%s]", e.SetName, RegOf(e.SrcRegKey))
 		}
-		return fmt.Sprintf("update %s[%s : %s] timeout %v", e.SetName, RegOf(e.SrcRegKey), RegOf(e.SrcRegData), e.Timeout)
+		return fmt.Sprintf("update %s[%s : %s] timeout %v",
+			e.SetName, RegOf(e.SrcRegKey), RegOf(e.SrcRegData), e.Timeout)
 	case *Numgen:
 		return fmt.Sprintf("numgen random mod %d -> %s", e.Modulus, RegOf(e.Register))
 	case *Hash:
-		return fmt.Sprintf("jhash %s/%d seed %d mod %d -> %s", RegOf(e.SourceRegister), e.Length, e.Seed, e.Modulus, RegOf(e.DestRegister))
+		return fmt.Sprintf("jhash %s/%d seed %d mod %d -> %s",
+			RegOf(e.SourceRegister), e.Length, e.Seed, e.Modulus, RegOf(e.DestRegister))
 	case *NAT:
 		return formatDNAT(e)
 	case *Masq:
@@ -283,13 +288,28 @@ var (
 		NFProto: "nfproto", L4Proto: "l4proto",
 	}
 	ctKeyNames = map[CtKey]string{
-		CtState: "state", CtDirection: "direction", CtStatus: "status", CtMark: "mark", CtDstPort: "dport", CtDst4: "daddr", CtDst6: "daddr",
+		CtState:     "state",
+		CtDirection: "direction",
+		CtStatus:    "status",
+		CtMark:      "mark",
+		CtDstPort:   "dport",
+		CtDst4:      "daddr",
+		CtDst6:      "daddr",
 	}
 	cmpOpNames   = map[CmpOp]string{Eq: "==", Ne: "!=", Lt: "<", Le: "<=", Gt: ">", Ge: ">="}
 	verdictNames = map[VerdictKind]string{
-		codeAccept: "accept", codeDrop: "drop", codeContinue: "continue", codeReturn: "return", codeJump: "jump", codeGoto: "goto",
+		codeAccept:   "accept",
+		codeDrop:     "drop",
+		codeContinue: "continue",
+		codeReturn:   "return",
+		codeJump:     "jump",
+		codeGoto:     "goto",
 	}
-	rejectNames = map[Reject]string{*RejectTCPReset: "tcp reset", *RejectUnreachable: "port-unreachable", *RejectProhibited: "admin-prohibited"}
+	rejectNames = map[Reject]string{
+		*RejectTCPReset:    "tcp reset",
+		*RejectUnreachable: "port-unreachable",
+		*RejectProhibited:  "admin-prohibited",
+	}
 )
 
 func nameOrNumber[K comparable](names map[K]string, key K) string {

@@ -133,7 +133,11 @@ func (c *Conn) switchGeneration(ctx context.Context, p *Plan) error {
 		}
 	}
 	if len(t.buf)+20 > c.maxSend {
-		return &Error{Op: "loading " + c.cfg.Table, At: "the base chains alone do not fit one send", Err: syscall.EMSGSIZE}
+		return &Error{
+			Op:  "loading " + c.cfg.Table,
+			At:  "the base chains alone do not fit one send",
+			Err: syscall.EMSGSIZE,
+		}
 	}
 	if err := c.sendBatch(t, "switching "+c.cfg.Table); err != nil {
 		return err
@@ -152,9 +156,9 @@ func (c *Conn) switchGeneration(ctx context.Context, p *Plan) error {
 	return nil
 }
 
-// replaceTable replaces the whole table by p. This is needed when the definition of a dynamic set changes, because its name
-// has no generation suffix. The elements that packets wrote are lost. If p fits one send, this is atomic; otherwise the
-// table has no rules while it is loaded.
+// replaceTable replaces the whole table by p. This is needed when the definition of a dynamic set changes, because its
+// name has no generation suffix. The elements that packets wrote are lost. If p fits one send, this is atomic;
+// otherwise the table has no rules while it is loaded.
 func (c *Conn) replaceTable(ctx context.Context, p *Plan, unversioned map[string]bool) error {
 	c.layoutKnown = false
 	t := c.newBatch(0)
@@ -196,9 +200,9 @@ func (c *Conn) carryOverCounters(ctx context.Context, old, p *Plan) (*Plan, erro
 	return &counting, nil
 }
 
-// waitForPacketsInFlight waits until all packets that entered a hook before the call have left it. They still run the old
-// rules, and must not find the old sets and chains empty. It returns false if the system does not allow the wait (a seccomp
-// filter, or a kernel with nohz_full).
+// waitForPacketsInFlight waits until all packets that entered a hook before the call have left it. They still run the
+// old rules, and must not find the old sets and chains empty. It returns false if the system does not allow the wait (a
+// seccomp filter, or a kernel with nohz_full).
 func waitForPacketsInFlight() bool {
 	const global = 1 // MEMBARRIER_CMD_GLOBAL: it is synchronize_rcu, and packets run hooks under rcu_read_lock
 	_, _, errno := unix.Syscall(unix.SYS_MEMBARRIER, global, 0, 0)

@@ -22,7 +22,10 @@ func TestKernelSharedNames(t *testing.T) {
 		p := samplePlan(300 + 300*(n%2))
 		p.Sets = append(p.Sets, Set{Name: "mod-3", Key: []Type{TypeIPv4}})
 		mod := p.Chain("mod-3")
-		mod.Rules = append(mod.Rules, Rule{ID: "nets", Exprs: append(IPv4.Match(), IPv4.SrcAddr(R0), MapGet("nets", R0, R1), Drop)})
+		mod.Rules = append(mod.Rules, Rule{
+			ID:    "nets",
+			Exprs: append(IPv4.Match(), IPv4.SrcAddr(R0), MapGet("nets", R0, R1), Drop),
+		})
 		mustSync(t, c, p)
 		expectTable(t, c, p)
 		expectNoLeftovers(t, c, p)
@@ -124,9 +127,15 @@ func TestKernelNoGap(t *testing.T) {
 		p := samplePlan(0)
 		p.Sets = p.Sets[:1]
 		for i := from; i < from+n; i++ {
-			p.Sets[0].Elements = append(p.Sets[0].Elements, Element{Key: string(Bytes(nil).Addr(addrFromInt(i)).Proto(17).Port(9)), Data: U32(1)})
+			p.Sets[0].Elements = append(p.Sets[0].Elements, Element{
+				Key:  string(Bytes(nil).Addr(addrFromInt(i)).Proto(17).Port(9)),
+				Data: U32(1),
+			})
 		}
-		p.Sets[0].Elements = append(p.Sets[0].Elements, Element{Key: string(Bytes(nil).Addr(addrFromInt(127 << 24)).Proto(17).Port(9)), Data: U32(1)})
+		p.Sets[0].Elements = append(p.Sets[0].Elements, Element{
+			Key:  string(Bytes(nil).Addr(addrFromInt(127 << 24)).Proto(17).Port(9)),
+			Data: U32(1),
+		})
 		SortElements(p.Sets[0].Elements)
 		p.Chains = []Chain{
 			{Name: "out", Type: Filter, Hook: Output, DropByDefault: true, Rules: []Rule{{ID: "known", Exprs: append(IPv4.Match(), Jump("look"))}}},
@@ -157,7 +166,8 @@ func TestKernelNoGap(t *testing.T) {
 		})
 	})
 	n := 0
-	for end := time.Now().Add(time.Minute); n < max(5, scale.N(60)) || sent.Load() < int64(n) && time.Now().Before(end); n++ {
+	for end := time.Now().Add(time.Minute); n < max(5, scale.N(60)) ||
+		sent.Load() < int64(n) && time.Now().Before(end); n++ {
 		mustSync(t, c, plan(n%2*1000, 600))
 	}
 	stop.Store(true)

@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// growSets loads p as a new generation, in which its Presized sets have room again. Rules keep their counts, because the change
-// that filled a set may be a small one.
+// growSets loads p as a new generation, in which its Presized sets have room again. Rules keep their counts, because
+// the change that filled a set may be a small one.
 func (c *Conn) growSets(ctx context.Context, p *Plan) error {
 	old, err := c.readLayout(ctx)
 	if err != nil {
@@ -27,7 +27,8 @@ func withRuleCounts(rules, counted []Rule) []Rule {
 	rules = slices.Clone(rules)
 	for i := range rules {
 		r := &rules[i]
-		at, from := slices.Index(r.Exprs, Expr(Count)), slices.IndexFunc(counted, func(o Rule) bool { return o.ID == r.ID })
+		at := slices.Index(r.Exprs, Expr(Count))
+		from := slices.IndexFunc(counted, func(o Rule) bool { return o.ID == r.ID })
 		if at >= 0 && from >= 0 {
 			r.storedDigest, r.Exprs = r.exprDigest(), slices.Clone(r.Exprs)
 			r.Exprs[at] = &Counter{Packets: counted[from].Packets, Bytes: counted[from].Bytes}

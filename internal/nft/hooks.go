@@ -1,8 +1,9 @@
 package nft
 
-// Table names and hook priorities of all packages that write nftables. They are in one place because they must fit together:
-// first the destination is translated (proxy, PriorityDNAT), then the packet is filtered by its translated destination and
-// original source (netpolicy and zones, PriorityPolicy), and last its source is translated (proxy and zones, PrioritySNAT).
+// Table names and hook priorities of all packages that write nftables. They are in one place because they must fit
+// together: first the destination is translated (proxy, PriorityDNAT), then the packet is filtered by its translated
+// destination and original source (netpolicy and zones, PriorityPolicy), and last its source is translated (proxy and
+// zones, PrioritySNAT).
 //
 // Connection tracking runs at -200 in prerouting and output, so all these chains see the connection's state. The kernel
 // translates replies at -100 and 100 regardless of our rules.
@@ -21,13 +22,14 @@ const (
 	// PriorityInvalid is where the proxy drops packets of its endpoints that belong to no connection, in forward, input
 	// and output, before policy.
 	PriorityInvalid = -10
-	// PriorityPolicy is where netpolicy and zones filter, in forward, input and output. It is the kernel's filter priority,
-	// so in output it follows PriorityDNAT. A filter chain in prerouting would have to follow PriorityForward too.
+	// PriorityPolicy is where netpolicy and zones filter, in forward, input and output. It is the kernel's filter
+	// priority, so in output it follows PriorityDNAT. A filter chain in prerouting would have to follow PriorityForward
+	// too.
 	PriorityPolicy = 0
 	// PriorityPostPolicy is the last place to filter, in postrouting: after routing, before the source is translated.
 	PriorityPostPolicy = 90
-	// PriorityAffinity is where the proxy records a client's endpoint, in input and postrouting: after filtering, and while
-	// the source is still the client's address.
+	// PriorityAffinity is where the proxy records a client's endpoint, in input and postrouting: after filtering, and
+	// while the source is still the client's address.
 	PriorityAffinity = 99
 	// PrioritySNAT is where sources are masqueraded, in postrouting. It is the kernel's srcnat.
 	PrioritySNAT = 100
@@ -41,8 +43,8 @@ const (
 	MarkMasquerade uint32 = 1 << 30
 	// MarkZonesMasquerade marks flows that zones masquerades in postrouting.
 	MarkZonesMasquerade uint32 = 1 << 29
-	// MarkZonesRevoked marks flows that zones has revoked. It is a separate bit because each package clears its bit on flows
-	// that it allows.
+	// MarkZonesRevoked marks flows that zones has revoked. It is a separate bit because each package clears its bit on
+	// flows that it allows.
 	MarkZonesRevoked uint32 = 1 << 28
 	// MarkAll is all bits that clusterparts uses.
 	MarkAll = MarkPolicyRevoked | MarkMasquerade | MarkZonesMasquerade | MarkZonesRevoked

@@ -36,12 +36,13 @@ type HostNeeds struct {
 
 	// Input, if set, says what suffers when another table drops packets to the machine itself, and what to do.
 	Input string
-	// Marks are bytes that a rule compares if it is about our traffic, such as an address or the start of an interface's name. Other
-	// programs' rules are not evaluated: a chain that leads to one with a mark is taken to accept that traffic.
+	// Marks are bytes that a rule compares if it is about our traffic, such as an address or the start of an
+	// interface's name. Other programs' rules are not evaluated: a chain that leads to one with a mark is taken to
+	// accept that traffic.
 	Marks []string
 
-	// HasPodIn reports whether a bridge's network has pods, so that the bridges of other programs cause no warning. If it is
-	// nil, or the bridge has no address, any veth or tap port counts as a pod.
+	// HasPodIn reports whether a bridge's network has pods, so that the bridges of other programs cause no warning. If
+	// it is nil, or the bridge has no address, any veth or tap port counts as a pod.
 	HasPodIn func(netip.Prefix) bool
 }
 
@@ -89,10 +90,12 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 		problems = append(problems, hostProblem{name, fmt.Sprintf(format, args...)})
 	}
 	if parseKernelRelease(h.release).OlderThan(n.Kernel) {
-		addf("kernel", "Linux %s is older than %d.%d, and may ignore parts of the rules", h.release, n.Kernel[0], n.Kernel[1])
+		addf("kernel", "Linux %s is older than %d.%d, and may ignore parts of the rules",
+			h.release, n.Kernel[0], n.Kernel[1])
 	}
 	if h.mismatchesRanges {
-		addf("ranges", "Linux %s lacks the fix for CVE-2024-57947, so it may refuse rules with ranges, or apply them to other packets; update it", h.release)
+		addf("ranges",
+			"Linux %s lacks the fix for CVE-2024-57947, so it may refuse rules with ranges, or apply them to other packets; update it", h.release)
 	}
 	used := [2]bool{n.IPv4 || !n.IPv6, n.IPv6}
 	for i, name := range forwardingSysctls {
@@ -102,7 +105,9 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 	}
 	for _, c := range h.drops {
 		if n.Forwarding && (used[0] && c.families[0] || used[1] && c.families[1]) {
-			addf("forward chain", "%s drops what it does not accept itself, whatever other tables allow; accept the traffic there too", c.name)
+			addf("forward chain",
+				"%s drops what it does not accept itself, whatever other tables allow; accept the traffic there too",
+				c.name)
 		}
 	}
 	for _, c := range h.inputDrops {
@@ -116,15 +121,20 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 		}
 		for i, name := range bridgeFilterSysctls {
 			if n.BridgeFilter && used[i] && !b.filtered[i] {
-				addf(name, "is off, so packets between pods on bridge %s bypass the rules; load br_netfilter and set it to 1", b.name)
+				addf(name,
+					"is off, so packets between pods on bridge %s bypass the rules; load br_netfilter and set it to 1",
+					b.name)
 			}
 		}
 		if n.Hairpin && b.withoutHairpin {
-			addf("hairpin", "is off on a port of bridge %s, whose pod cannot reach itself through a service; turn it on", b.name)
+			addf("hairpin",
+				"is off on a port of bridge %s, whose pod cannot reach itself through a service; turn it on", b.name)
 		}
 	}
 	if h.conntrackMax > 0 && 100*int64(h.conntrackCount) >= conntrackWarnPercent*int64(h.conntrackMax) {
-		addf(conntrackMaxSysctl, "at least %d%% of its %d entries are in use, and a full table drops new connections; raise it", conntrackWarnPercent, h.conntrackMax)
+		addf(conntrackMaxSysctl,
+			"at least %d%% of its %d entries are in use, and a full table drops new connections; raise it",
+			conntrackWarnPercent, h.conntrackMax)
 	}
 	if h.unread != nil {
 		addf("unchecked", "%s", strings.ReplaceAll(h.unread.Error(), "\n", "; "))

@@ -23,7 +23,8 @@ func readBridges() (bridges []bridgeFacts, err error) {
 	hairpins := map[uint32][]bool{} // of the ports, by the index of their bridge
 	for _, l := range links {
 		if kind := linkKind(l); l.Master != 0 && (kind == "veth" || kind == "tun") {
-			hairpins[l.Master] = append(hairpins[l.Master], hasLinkOption(l, unix.IFLA_INFO_SLAVE_DATA, unix.IFLA_BRPORT_MODE))
+			hairpins[l.Master] = append(hairpins[l.Master],
+				hasLinkOption(l, unix.IFLA_INFO_SLAVE_DATA, unix.IFLA_BRPORT_MODE))
 		}
 	}
 	if len(hairpins) == 0 {
@@ -47,7 +48,8 @@ func readBridges() (bridges []bridgeFacts, err error) {
 	return bridges, err
 }
 
-// readLinkNetworks returns the networks of each link's addresses by its index, except link-local ones and single addresses.
+// readLinkNetworks returns the networks of each link's addresses by its index, except link-local ones and single
+// addresses.
 func readLinkNetworks(c *rtnetlink.Conn) (map[uint32][]netip.Prefix, error) {
 	addrs, _, err := c.Addrs(rtnetlink.AnyFamily)
 	networks := map[uint32][]netip.Prefix{}

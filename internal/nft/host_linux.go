@@ -110,7 +110,9 @@ func (c *Conn) findDroppingChains(ctx context.Context, hook Hook, marks []string
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, f := range tableFamilies {
-		chains, err := dumpUntilStable(ctx, false, slices.Equal, func() ([]baseChain, bool, error) { return c.listBaseChains(f, hook) })
+		chains, err := dumpUntilStable(ctx, false, slices.Equal, func() ([]baseChain, bool, error) {
+			return c.listBaseChains(f, hook)
+		})
 		if err != nil {
 			return found, err
 		}
@@ -133,16 +135,20 @@ func (c *Conn) findDroppingChains(ctx context.Context, hook Hook, marks []string
 // lacksMarks searches a chain, and those that its rules jump to.
 func (c *Conn) lacksMarks(f tableFamily, base baseChain, marks []string) (bool, error) {
 	marked, jumps := map[string]bool{}, map[string][]string{}
-	_, err := c.requestFamilyDump(f.number, msgGetRule, appendString(nil, unix.NFTA_RULE_TABLE, base.table), func(b []byte) error {
-		chain, exprs := decodeString(findAttr(b, unix.NFTA_RULE_CHAIN)), findAttr(b, unix.NFTA_RULE_EXPRESSIONS)
-		marked[chain] = marked[chain] || slices.ContainsFunc(marks, func(mark string) bool { return strings.Contains(string(exprs), mark) })
-		return eachAttr(exprs, func(_ uint16, e []byte) {
-			if decodeString(findAttr(e, unix.NFTA_EXPR_NAME)) == "immediate" {
-				to := findAttr(e, unix.NFTA_EXPR_DATA, unix.NFTA_IMMEDIATE_DATA, unix.NFTA_DATA_VERDICT, unix.NFTA_VERDICT_CHAIN)
-				jumps[chain] = append(jumps[chain], decodeString(to))
-			}
+	_, err := c.requestFamilyDump(f.number, msgGetRule, appendString(nil, unix.NFTA_RULE_TABLE, base.table),
+		func(b []byte) error {
+			chain, exprs := decodeString(findAttr(b, unix.NFTA_RULE_CHAIN)), findAttr(b, unix.NFTA_RULE_EXPRESSIONS)
+			marked[chain] = marked[chain] || slices.ContainsFunc(marks, func(mark string) bool {
+				return strings.Contains(string(exprs), mark)
+			})
+			return eachAttr(exprs, func(_ uint16, e []byte) {
+				if decodeString(findAttr(e, unix.NFTA_EXPR_NAME)) == "immediate" {
+					to := findAttr(e, unix.NFTA_EXPR_DATA, unix.NFTA_IMMEDIATE_DATA, unix.NFTA_DATA_VERDICT,
+						unix.NFTA_VERDICT_CHAIN)
+					jumps[chain] = append(jumps[chain], decodeString(to))
+				}
+			})
 		})
-	})
 	for todo := []string{base.name}; len(todo) > 0; todo = todo[1:] {
 		if marked[todo[0]] {
 			return false, err
@@ -162,7 +168,8 @@ type baseChain struct {
 func (c *Conn) listBaseChains(f tableFamily, hook Hook) (chains []baseChain, interrupted bool, err error) {
 	dormant := map[string]bool{}
 	if _, err := c.requestFamilyDump(f.number, subsysNFTables|unix.NFT_MSG_GETTABLE, nil, func(b []byte) error {
-		dormant[decodeString(findAttr(b, unix.NFTA_TABLE_NAME))] = decodeU32(findAttr(b, unix.NFTA_TABLE_FLAGS))&unix.NFT_TABLE_F_DORMANT != 0
+		dormant[decodeString(findAttr(b, unix.NFTA_TABLE_NAME))] = decodeU32(findAttr(b, unix.NFTA_TABLE_FLAGS))&
+			unix.NFT_TABLE_F_DORMANT != 0
 		return nil
 	}); err != nil {
 		return nil, false, err
@@ -178,8 +185,9 @@ func (c *Conn) listBaseChains(f tableFamily, hook Hook) (chains []baseChain, int
 	return chains, interrupted, err
 }
 
-// dropsUnmatched reports whether a chain drops the packets that match none of its conditions: by its policy, as Docker's does,
-// or by a last rule, as firewalld's does. Chains that this package wrote do not count: they drop what their user asked for.
+// dropsUnmatched reports whether a chain drops the packets that match none of its conditions: by its policy, as
+// Docker's does, or by a last rule, as firewalld's does. Chains that this package wrote do not count: they drop what
+// their user asked for.
 func (c *Conn) dropsUnmatched(f tableFamily, ch baseChain) (bool, error) {
 	drops, decided := ch.policyDrops, false
 	request := appendString(appendString(nil, unix.NFTA_RULE_TABLE, ch.table), unix.NFTA_RULE_CHAIN, ch.name)

@@ -44,7 +44,10 @@ func TestHostForwardingIsWatchedByFamily(t *testing.T) {
 	h := nstest.New(t).Router("node")
 	h.SetSysctl(forwardingSysctls[1], "0")
 	var log strings.Builder
-	o := watchedOwner(t, h, OwnerConfig{VerifyEvery: 50 * time.Millisecond, Logger: slog.New(slog.NewTextHandler(&log, nil))}, &HostNeeds{Forwarding: true})
+	o := watchedOwner(t, h, OwnerConfig{
+		VerifyEvery: 50 * time.Millisecond,
+		Logger:      slog.New(slog.NewTextHandler(&log, nil)),
+	}, &HostNeeds{Forwarding: true})
 	expectHostWarnings(t, o)
 	h.SetSysctl(forwardingSysctls[0], "0")
 	for n, end := 0, time.Now().Add(30*time.Second); n == 0; n, _ = o.HostWarnings() {
@@ -60,7 +63,8 @@ func TestHostForwardingIsWatchedByFamily(t *testing.T) {
 	if strings.Count(log.String(), "WARN") != 1 || strings.Count(log.String(), "is gone") != 1 {
 		t.Errorf("want one warning and its end:\n%s", &log)
 	}
-	expectHostWarnings(t, watchedOwner(t, h, OwnerConfig{}, &HostNeeds{Forwarding: true, IPv6: true}), forwardingSysctls[1])
+	expectHostWarnings(t, watchedOwner(t, h, OwnerConfig{}, &HostNeeds{Forwarding: true, IPv6: true}),
+		forwardingSysctls[1])
 }
 
 func TestHostChainsThatDrop(t *testing.T) {
@@ -76,7 +80,8 @@ table inet asleep { flags dormant; chain c { HOOK policy drop; }; }
 table ip6 unused { chain c { HOOK policy drop; }; }
 table ip local { chain c { type filter hook input priority 0; policy drop; }; }
 `, "HOOK", "type filter hook forward priority 0;"))
-	expectHostWarnings(t, watchedOwner(t, h, OwnerConfig{}, &HostNeeds{Forwarding: true}), "ip filter FORWARD", "inet firewalld last")
+	expectHostWarnings(t, watchedOwner(t, h, OwnerConfig{}, &HostNeeds{Forwarding: true}), "ip filter FORWARD",
+		"inet firewalld last")
 }
 
 func TestHostInputChains(t *testing.T) {
@@ -89,7 +94,8 @@ table inet opened { chain user { iifname "cpod*" accept; }; chain in { HOOK poli
 table inet open { chain in { HOOK tcp dport 23 drop; }; }
 `, "HOOK", "type filter hook input priority 0;"))
 	needs := &HostNeeds{Forwarding: true, Input: "so beware", Marks: []string{"cpod"}}
-	expectHostWarnings(t, watchedOwner(t, h, OwnerConfig{}, needs), "input chain: ip closed in drops what it does not accept itself, so beware", "forward chain: inet opened on")
+	expectHostWarnings(t, watchedOwner(t, h, OwnerConfig{}, needs),
+		"input chain: ip closed in drops what it does not accept itself, so beware", "forward chain: inet opened on")
 }
 
 func TestHostBridges(t *testing.T) {

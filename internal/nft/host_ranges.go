@@ -8,9 +8,9 @@ import (
 // rangesFixedIn is the first Linux without CVE-2024-57947. Older ones may have the fix too, so only a trial tells.
 var rangesFixedIn = KernelVersion{6, 11}
 
-// mismatchesRanges reports whether the kernel has that bug: if the last field of an interval set has many more prefixes than the
-// first, a key that matches one element in the other fields can match another in the last. The kernel looks for overlaps in the same
-// way as it looks up packets, so it refuses ranges that have none.
+// mismatchesRanges reports whether the kernel has that bug: if the last field of an interval set has many more prefixes
+// than the first, a key that matches one element in the other fields can match another in the last. The kernel looks
+// for overlaps in the same way as it looks up packets, so it refuses ranges that have none.
 func mismatchesRanges(netns string) bool {
 	set := Set{Name: "ranges", Key: []Type{TypeMark, TypeProto, TypePort}, Interval: true}
 	add := func(class uint32, first, last uint16) {

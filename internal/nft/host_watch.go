@@ -26,8 +26,9 @@ type hostWatch struct {
 	problems []hostProblem
 }
 
-// WatchHost checks the host before it returns, and then every 30 s, or every OwnerConfig.VerifyEvery if that is shorter, until
-// Close. It logs each problem when it appears and when it is gone. needs is called for each check, without the Owner's lock.
+// WatchHost checks the host before it returns, and then every 30 s, or every OwnerConfig.VerifyEvery if that is
+// shorter, until Close. It logs each problem when it appears and when it is gone. needs is called for each check,
+// without the Owner's lock.
 //
 // Call it once, on the thread that called OpenOwner, before the Owner is shared.
 func (o *Owner) WatchHost(needs func() HostNeeds) {

@@ -11,16 +11,17 @@ type Type uint8
 
 // The field types, with their lengths in bytes. In a concatenation each field is padded to a multiple of four.
 const (
-	TypeIPv4     Type = 1 + iota // 4
-	TypeIPv6                     // 16
-	TypeProto                    // 1: transport protocol
-	TypePort                     // 2, network order
-	TypeMark                     // 4, host order: also used for our own numbers
-	TypeIfName                   // 16
-	TypeIfIndex                  // 4, host order
-	TypeICMP                     // 1: ICMP type
-	TypePriority                 // 4, host order, but network order in an interval set of several fields: see ToNetworkOrder
-	TypeVerdict                  // data of a verdict map only; the element's Verdict holds it
+	TypeIPv4    Type = 1 + iota // 4
+	TypeIPv6                    // 16
+	TypeProto                   // 1: transport protocol
+	TypePort                    // 2, network order
+	TypeMark                    // 4, host order: also used for our own numbers
+	TypeIfName                  // 16
+	TypeIfIndex                 // 4, host order
+	TypeICMP                    // 1: ICMP type
+	// 4, host order, but network order in an interval set of several fields: see ToNetworkOrder.
+	TypePriority
+	TypeVerdict // data of a verdict map only; the element's Verdict holds it
 )
 
 type typeInfo struct {

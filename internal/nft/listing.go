@@ -12,7 +12,11 @@ import "strings"
 // Move copies a 32-bit register into a key, so that nft lists it as if decoy had loaded it. It also overwrites the
 // registers before from and before to: load those afterwards. The two pairs must not overlap.
 func Move(from, to Reg, decoy func(Reg) Expr) []Expr {
-	return []Expr{LoadData(from-1, U32(0)), decoy(to), MaskBits(from-1, to-1, strings.Repeat("\xff", 8), strings.Repeat("\x00", 8))}
+	return []Expr{
+		LoadData(from-1, U32(0)),
+		decoy(to),
+		MaskBits(from-1, to-1, strings.Repeat("\xff", 8), strings.Repeat("\x00", 8)),
+	}
 }
 
 // Mark loads the packet's mark. It is the decoy for our own numbers.
@@ -26,5 +30,9 @@ func MapGetIntoKey(set string, key, to Reg) []Expr {
 // DecoyProtoMatch matches every packet, but is listed as a match of TCP: nft loads a rule that translates a port only
 // after a match of a protocol with ports. It uses r and the register before.
 func DecoyProtoMatch(r Reg) []Expr {
-	return []Expr{LoadMeta(L4Proto, r), LoadData(r-1, U32(0)+string(Bytes(nil).Proto(ProtoTCP))), Compare(Eq, r, string([]byte{ProtoTCP}))}
+	return []Expr{
+		LoadMeta(L4Proto, r),
+		LoadData(r-1, U32(0)+string(Bytes(nil).Proto(ProtoTCP))),
+		Compare(Eq, r, string([]byte{ProtoTCP})),
+	}
 }

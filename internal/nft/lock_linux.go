@@ -13,8 +13,8 @@ import (
 )
 
 // lockTable locks the table by binding an nflog group to which nothing is logged. A group has one listener per network
-// namespace, binding it needs CAP_NET_ADMIN, and the kernel releases it however the process ends. Without nflog the fallback
-// is an abstract Unix socket, which any local user could bind first.
+// namespace, binding it needs CAP_NET_ADMIN, and the kernel releases it however the process ends. Without nflog the
+// fallback is an abstract Unix socket, which any local user could bind first.
 func lockTable(cfg Config, netns int) (io.Closer, error) {
 	name := "clusterparts/nft/inet/" + cfg.Table
 	l, err := conntrack.OpenLog(conntrack.LogConfig{NetNS: cfg.NetNS, Group: lockGroup(name)})

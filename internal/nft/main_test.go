@@ -48,7 +48,10 @@ func samplePlan(n int) *Plan {
 				{Key: "\xff\x00\x00\x00", End: "\xff\xff\xff\xff", Data: U32(2)},
 			}},
 			{Name: "nets6", Key: []Type{TypeIPv6}, Interval: true, Elements: []Element{
-				{Key: string(Bytes(nil).Addr(netip.MustParseAddr("fd00::"))), End: string(Bytes(nil).Addr(netip.MustParseAddr("fd00::ffff")))},
+				{
+					Key: string(Bytes(nil).Addr(netip.MustParseAddr("fd00::"))),
+					End: string(Bytes(nil).Addr(netip.MustParseAddr("fd00::ffff"))),
+				},
 			}},
 			{Name: "ranges", Key: []Type{TypeProto, TypePort}, Interval: true, Elements: []Element{
 				{Key: string(Bytes(nil).Proto(6).Port(80)), End: string(Bytes(nil).Proto(6).Port(90))},
@@ -63,8 +66,11 @@ func samplePlan(n int) *Plan {
 		},
 		Chains: []Chain{
 			{Name: "nat-out", Type: Nat, Hook: Output, Priority: PriorityDNAT, Rules: []Rule{
-				{ID: "dispatch", Exprs: append(append(IPv4.Match(), IPv4.DstAddr(R0), LoadMeta(L4Proto, R1), DstPort(R2),
-					InSet("hits", R0)), append(MapGetIntoKey("services", R0, R4), VerdictMap("classes", R4))...)},
+				{
+					ID: "dispatch",
+					Exprs: append(append(IPv4.Match(), IPv4.DstAddr(R0), LoadMeta(L4Proto, R1), DstPort(R2),
+						InSet("hits", R0)), append(MapGetIntoKey("services", R0, R4), VerdictMap("classes", R4))...),
+				},
 				{ID: "nets", Exprs: append(append(IPv4.Match(), IPv4.DstAddr(R0)), append(MapGetIntoKey("nets", R0, R1), Compare(Eq, R1, U32(9)), Count, Drop)...)},
 				{ID: "redirect", Exprs: append(IPv4.Match(), LoadMeta(L4Proto, R0), Compare(Eq, R0, "\x06"), LoadData(R0, U16(8080)), IPv4.DstAddr(R1), IPv4.DNAT(R1, R0))},
 			}},
@@ -88,7 +94,10 @@ func samplePlan(n int) *Plan {
 			}},
 		}}
 	for i := range n {
-		p.Sets[0].Elements = append(p.Sets[0].Elements, Element{Key: serviceKey(netip.AddrFrom4([4]byte{10, 100, byte(i >> 8), byte(i)}).String(), 80), Data: U32(3)})
+		p.Sets[0].Elements = append(p.Sets[0].Elements, Element{
+			Key:  serviceKey(netip.AddrFrom4([4]byte{10, 100, byte(i >> 8), byte(i)}).String(), 80),
+			Data: U32(3),
+		})
 	}
 	return p
 }

@@ -31,8 +31,8 @@ type OwnerConfig struct {
 	// tables in which one lookup leads to an interval set of several fields, and that have no epoch map.
 	SyncByGeneration bool
 
-	// RollsBackOnCancel says that the caller returns to its previous plan when a change is cancelled. The next change then
-	// needs no full sync, which could outlast every deadline of a caller with a large table.
+	// RollsBackOnCancel says that the caller returns to its previous plan when a change is cancelled. The next change
+	// then needs no full sync, which could outlast every deadline of a caller with a large table.
 	RollsBackOnCancel bool
 
 	VerifyEvery time.Duration // interval of the repair loop; 0: 5 minutes; negative: no repair loop
@@ -57,8 +57,8 @@ func (c *OwnerConfig) Validate(addFault func(path, format string, args ...any)) 
 // Owner manages one table from open to close. It locks the table against other processes, applies changes, detects
 // and repairs changes made by other programs, and removes or leaves the table at the end.
 //
-// Update, Verify, Repair and NeedsSync must not run concurrently: callers serialize them with Do or Lock, or with a lock
-// of their own. All other methods are safe for concurrent use.
+// Update, Verify, Repair and NeedsSync must not run concurrently: callers serialize them with Do or Lock, or with a
+// lock of their own. All other methods are safe for concurrent use.
 type Owner struct {
 	Conn      *Conn
 	Conntrack *conntrack.Conn // nil unless OwnerConfig.Conntrack is set

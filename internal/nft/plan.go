@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// Plan is the complete content of one table of family inet, which sees both IPv4 and IPv6. A plan is not modified once it is
-// built, so plans may share slices and expressions.
+// Plan is the complete content of one table of family inet, which sees both IPv4 and IPv6. A plan is not modified once
+// it is built, so plans may share slices and expressions.
 type Plan struct {
 	Table  string
 	Chains []Chain
@@ -66,7 +66,8 @@ type Chain struct {
 func (c *Chain) isBase() bool { return c.Type != Regular }
 
 func (c *Chain) sameDefinition(d *Chain) bool {
-	return c.Name == d.Name && c.Type == d.Type && c.Hook == d.Hook && c.Priority == d.Priority && c.DropByDefault == d.DropByDefault
+	return c.Name == d.Name && c.Type == d.Type && c.Hook == d.Hook && c.Priority == d.Priority &&
+		c.DropByDefault == d.DropByDefault
 }
 
 // Rule is a list of expressions. ID names it in its chain and in the comment that nft prints; it is at most 200
@@ -81,8 +82,8 @@ type Rule struct {
 	storedDigest   string // from the comment
 }
 
-// exprDigest identifies the rule's expressions in its comment. It uses names without a suffix, so it is the same in both
-// generations.
+// exprDigest identifies the rule's expressions in its comment. It uses names without a suffix, so it is the same in
+// both generations.
 func (r *Rule) exprDigest() string {
 	if r.storedDigest != "" || r.Exprs == nil {
 		return r.storedDigest
@@ -107,16 +108,16 @@ type Set struct {
 	Counter  bool   // each element counts the lookups that found it
 	Limits   bool   // each element matches at most Data (a U32) times per second; not with Counter, and not in a map
 	Size     uint32 // maximum number of elements, or 0; with a size the kernel uses a fixed, denser hash table
-	// Presized sets get a Size from the number of their elements when they are created. Their hash table is not resized during
-	// a load, and is faster to look up. Apply loads a new generation when one is full. Diff accepts any Size.
+	// Presized sets get a Size from the number of their elements when they are created. Their hash table is not resized
+	// during a load, and is faster to look up. Apply loads a new generation when one is full. Diff accepts any Size.
 	Presized bool
-	// Dynamic sets are written by rules (UpdateMap). Diff ignores their elements, and they survive a change of generation.
-	// They must have a Size.
+	// Dynamic sets are written by rules (UpdateMap). Diff ignores their elements, and they survive a change of
+	// generation. They must have a Size.
 	Dynamic    bool
 	IsEpochMap bool // made by EpochMap
 	// AddFirst makes Apply add new elements in a transaction before the rest of a change, and delete old ones in a
-	// transaction after it. It is for sets whose elements have no effect unless other sets refer to them. Interval sets need
-	// it, because the kernel makes their changes visible slightly earlier or later than all others.
+	// transaction after it. It is for sets whose elements have no effect unless other sets refer to them. Interval sets
+	// need it, because the kernel makes their changes visible slightly earlier or later than all others.
 	AddFirst bool
 
 	Elements []Element // sorted by Key, no key twice; SortElements
@@ -124,11 +125,13 @@ type Set struct {
 
 func (s *Set) sameDefinition(t *Set) bool {
 	return s.Name == t.Name && slices.Equal(s.Key, t.Key) && slices.Equal(s.Data, t.Data) && s.Interval == t.Interval &&
-		s.Timeouts == t.Timeouts && s.Timeout == t.Timeout && s.Counter == t.Counter && s.Limits == t.Limits && s.Dynamic == t.Dynamic &&
+		s.Timeouts == t.Timeouts && s.Timeout == t.Timeout && s.Counter == t.Counter && s.Limits == t.Limits &&
+		s.Dynamic == t.Dynamic &&
 		(s.Size == t.Size || s.Presized || t.Presized)
 }
 
-// kernelSize returns the Size with which s is created. A Presized set has room for at least half as many elements again.
+// kernelSize returns the Size with which s is created. A Presized set has room for at least half as many elements
+// again.
 func (s *Set) kernelSize() uint32 {
 	if !s.Presized || s.Size != 0 {
 		return s.Size
@@ -163,8 +166,8 @@ func elementLimit(data string) Expr {
 	return RateLimit(binary.NativeEndian.Uint32(b[:]))
 }
 
-// SortElements sorts elements by key. Elements are large, so it sorts their indexes along with the first 8 bytes of each
-// key, which nearly always decide, and then moves each element once.
+// SortElements sorts elements by key. Elements are large, so it sorts their indexes along with the first 8 bytes of
+// each key, which nearly always decide, and then moves each element once.
 func SortElements(es []Element) {
 	type place struct {
 		head uint64

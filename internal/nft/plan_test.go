@@ -103,7 +103,10 @@ func randomPlan(r *rand.Rand) *Plan {
 	for i := range p.Chains {
 		c := &p.Chains[i]
 		for _, j := range r.Perm(6)[:r.IntN(6)] {
-			rule := Rule{ID: fmt.Sprint("rule-", j), Exprs: []Expr{LoadMeta(L4Proto, R0), Compare(Eq, R0, string([]byte{byte(r.IntN(2))})), Count}}
+			rule := Rule{
+				ID:    fmt.Sprint("rule-", j),
+				Exprs: []Expr{LoadMeta(L4Proto, R0), Compare(Eq, R0, string([]byte{byte(r.IntN(2))})), Count},
+			}
 			if s := p.Set("plain"); s != nil && r.IntN(2) == 0 {
 				rule.Exprs = append(IPv4.Match(), IPv4.DstAddr(R0), DstPort(R1), InSet("plain", R0))
 			}

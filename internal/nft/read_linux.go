@@ -17,9 +17,13 @@ func (c *Conn) requestDump(typ uint16, body []byte, f func([]byte) error) (inter
 }
 
 // requestFamilyDump is requestDump for tables of any family.
-func (c *Conn) requestFamilyDump(family byte, typ uint16, body []byte, f func([]byte) error) (interrupted bool, err error) {
+func (c *Conn) requestFamilyDump(
+	family byte, typ uint16, body []byte, f func([]byte) error,
+) (interrupted bool, err error) {
 	t := &batch{}
-	t.addRawMessage(typ, unix.NLM_F_REQUEST|unix.NLM_F_DUMP, family, 0, func(b []byte) []byte { return append(b, body...) })
+	t.addRawMessage(typ, unix.NLM_F_REQUEST|unix.NLM_F_DUMP, family, 0, func(b []byte) []byte {
+		return append(b, body...)
+	})
 	if err := c.writeSocket(t.buf); err != nil {
 		return false, wrapErrno("reading", err)
 	}
@@ -58,7 +62,9 @@ func (c *Conn) requestFamilyDump(family byte, typ uint16, body []byte, f func([]
 // dumpUntilStable repeats a dump until it is consistent. The kernel flags a dump as interrupted when any table of the
 // namespace changes, so two equal dumps in a row are accepted too. With twice, only that is accepted. Elements need it:
 // while a hash table is resized, as after a large load, a dump repeats some and omits others without any flag.
-func dumpUntilStable[T any](ctx context.Context, twice bool, same func(a, b T) bool, dump func() (T, bool, error)) (T, error) {
+func dumpUntilStable[T any](
+	ctx context.Context, twice bool, same func(a, b T) bool, dump func() (T, bool, error),
+) (T, error) {
 	var before T
 	for i := range 100 {
 		if err := ctx.Err(); err != nil {
@@ -112,13 +118,14 @@ func (c *Conn) readObjects(ctx context.Context) (*Plan, error) {
 	sets, err := dumpUntilStable(ctx, false, func(a, b []Set) bool {
 		return slices.EqualFunc(a, b, func(x, y Set) bool { return x.sameDefinition(&y) })
 	}, func() (out []Set, interrupted bool, err error) {
-		interrupted, err = c.requestDump(msgGetSet, appendString(nil, unix.NFTA_SET_TABLE, c.cfg.Table), func(b []byte) error {
-			table, s, err := decodeSet(b)
-			if err == nil && table == c.cfg.Table {
-				out = append(out, s)
-			}
-			return err
-		})
+		interrupted, err = c.requestDump(msgGetSet, appendString(nil, unix.NFTA_SET_TABLE, c.cfg.Table),
+			func(b []byte) error {
+				table, s, err := decodeSet(b)
+				if err == nil && table == c.cfg.Table {
+					out = append(out, s)
+				}
+				return err
+			})
 		return out, interrupted, err
 	})
 	if err != nil {
@@ -177,8 +184,8 @@ func (c *Conn) readObjects(ctx context.Context) (*Plan, error) {
 	return p, nil
 }
 
-// inferGeneration derives the generation from the names of sets and chains, for a table whose base chains have no rule that
-// records it. If both generations exist, no packet reaches either, and either will do.
+// inferGeneration derives the generation from the names of sets and chains, for a table whose base chains have no rule
+// that records it. If both generations exist, no packet reaches either, and either will do.
 func inferGeneration(chains []Chain, sets []Set, base map[string]bool) uint8 {
 	of := [2]bool{}
 	for i := range chains {
@@ -226,9 +233,9 @@ func splitGeneration(kernel string) (name string, gen uint8) {
 	return kernel, 0
 }
 
-// Read returns the kernel's table, ready for Diff, or nil if it does not exist. Rules have their ID, handle and counter, but
-// no expressions; the ID of a foreign rule is '#' and its handle. Elements have their counters. Dynamic sets are returned
-// without elements.
+// Read returns the kernel's table, ready for Diff, or nil if it does not exist. Rules have their ID, handle and
+// counter, but no expressions; the ID of a foreign rule is '#' and its handle. Elements have their counters. Dynamic
+// sets are returned without elements.
 func (c *Conn) Read(ctx context.Context) (*Plan, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -260,13 +267,13 @@ func (c *Conn) ReadLayout(ctx context.Context) (*Plan, error) {
 	return c.readLayout(ctx)
 }
 
-// ConcurrentReader returns a Conn on a second socket, whose Read, ReadLayout and ReadElements neither wait for changes nor
-// delay them. An object that is being changed may be returned in its old or new state, or not at all, and a read may fail
-// during a switch of generations.
+// ConcurrentReader returns a Conn on a second socket, whose Read, ReadLayout and ReadElements neither wait for changes
+// nor delay them. An object that is being changed may be returned in its old or new state, or not at all, and a read
+// may fail during a switch of generations.
 func (c *Conn) ConcurrentReader() *Conn { return c.reader }
 
-// ReadElements returns the elements of one set, sorted and with their counters. For a dynamic set the result is a single
-// dump, which is not a consistent snapshot while packets arrive.
+// ReadElements returns the elements of one set, sorted and with their counters. For a dynamic set the result is a
+// single dump, which is not a consistent snapshot while packets arrive.
 func (c *Conn) ReadElements(ctx context.Context, s *Set) ([]Element, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -320,12 +327,12 @@ func (c *Conn) readElements(ctx context.Context, s *Set) ([]Element, error) {
 // MaxDriftReads is the maximum number of times that Drifted reads the table.
 const MaxDriftReads = 3
 
-// Drifted reports whether another program has probably changed the table, without blocking the owner's own changes. want
-// returns the current plan, or nil to accept any table; it is called up to MaxDriftReads+1 times.
+// Drifted reports whether another program has probably changed the table, without blocking the owner's own changes.
+// want returns the current plan, or nil to accept any table; it is called up to MaxDriftReads+1 times.
 //
-// A difference counts only if, in every read, it is a difference both from the plan before the read and from the plan after
-// it. So the owner's changes are not mistaken for drift, unless the same one is made during each read. Call Sync to be sure,
-// and to repair.
+// A difference counts only if, in every read, it is a difference both from the plan before the read and from the plan
+// after it. So the owner's changes are not mistaken for drift, unless the same one is made during each read. Call Sync
+// to be sure, and to repair.
 func (c *Conn) Drifted(ctx context.Context, want func() (*Plan, error)) (bool, error) {
 	var persistent []string
 	plan, err := want()

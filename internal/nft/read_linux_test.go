@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// Another program must be able to list the rules and reload the listing, because rulesets are saved as a whole. Reloaded
-// rules count as foreign, whatever their comments say.
+// Another program must be able to list the rules and reload the listing, because rulesets are saved as a whole.
+// Reloaded rules count as foreign, whatever their comments say.
 func TestKernelList(t *testing.T) {
 	h := newHost(t)
 	c := openConn(t, h, Config{})
@@ -29,7 +29,8 @@ func TestKernelList(t *testing.T) {
 		n += len(p.Chains[i].Rules)
 	}
 	if len(d.DelRules) != n || len(d.AddRules) != n {
-		t.Errorf("of %d rules that nft has loaded, %d were taken for others' and %d written again:\n%s", n, len(d.DelRules), len(d.AddRules), d)
+		t.Errorf("of %d rules that nft has loaded, %d were taken for others' and %d written again:\n%s",
+			n, len(d.DelRules), len(d.AddRules), d)
 	}
 	d, err = c.Sync(t.Context(), p)
 	if err != nil || !d.Empty() {
@@ -43,7 +44,8 @@ func TestKernelCounters(t *testing.T) {
 	c := openConn(t, h, Config{})
 	p := &Plan{Table: "test",
 		Sets: []Set{{Name: "to", Key: []Type{TypeIPv4, TypePort}, Counter: true, Elements: []Element{
-			{Key: string(Bytes(nil).Addr(addrFromInt(127<<24 + 1)).Port(7))}, {Key: string(Bytes(nil).Addr(addrFromInt(127<<24 + 1)).Port(8))},
+			{Key: string(Bytes(nil).Addr(addrFromInt(127<<24 + 1)).Port(7))},
+			{Key: string(Bytes(nil).Addr(addrFromInt(127<<24 + 1)).Port(8))},
 		}}},
 		Chains: []Chain{{Name: "out", Type: Filter, Hook: Output, Rules: []Rule{
 			{ID: "count", Exprs: append(IPv4.Match(), IPv4.DstAddr(R0), DstPort(R1), InSet("to", R0), Count)},
@@ -86,7 +88,8 @@ func TestKernelCounters(t *testing.T) {
 	if err := c.Apply(t.Context(), &Delta{Rebuild: true}, func() *Plan { return &q }); err != nil {
 		t.Fatal(err)
 	}
-	if on, err := c.ReadElements(t.Context(), &p.Sets[0]); err != nil || len(on) != 2 || on[1].Packets != es[1].Packets || on[1].Bytes != es[1].Bytes {
+	if on, err := c.ReadElements(t.Context(), &p.Sets[0]); err != nil || len(on) != 2 ||
+		on[1].Packets != es[1].Packets || on[1].Bytes != es[1].Bytes {
 		t.Errorf("a new generation counts on from %+v, %v; want %+v", on, err, es)
 	}
 }
@@ -172,7 +175,8 @@ func TestKernelDrifted(t *testing.T) {
 		p := samplePlan(n)
 		n++
 		services := samplePlan(n).Set("services")
-		return p, c.Apply(t.Context(), &Delta{Table: "test", Elements: []ElementDelta{{Set: services, Add: services.Elements[n-1:]}}}, nil)
+		return p, c.Apply(t.Context(),
+			&Delta{Table: "test", Elements: []ElementDelta{{Set: services, Add: services.Elements[n-1:]}}}, nil)
 	}
 	expect := func(want bool, f func() (*Plan, error)) {
 		t.Helper()
@@ -183,7 +187,9 @@ func TestKernelDrifted(t *testing.T) {
 	expect(false, want)
 	expect(false, func() (*Plan, error) { return nil, nil })
 	ifaces := samplePlan(0).Set("ifaces")
-	if err := c.Apply(t.Context(), &Delta{Table: "test", Elements: []ElementDelta{{Set: ifaces, Del: ifaces.Elements}}}, nil); err != nil {
+	err := c.Apply(t.Context(), &Delta{Table: "test", Elements: []ElementDelta{{Set: ifaces, Del: ifaces.Elements}}},
+		nil)
+	if err != nil {
 		t.Fatal(err)
 	}
 	expect(true, want)

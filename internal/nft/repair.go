@@ -116,7 +116,8 @@ func (o *Owner) StartRepairLoop(repair func(context.Context) error) {
 	}
 	conn, ctx := o.Conn, o.lifetime
 	o.calls.Go(func() {
-		verify, presence := time.NewTicker(cmp.Or(o.cfg.VerifyEvery, defaultVerifyEvery)), time.NewTicker(presenceCheckEvery)
+		verify := time.NewTicker(cmp.Or(o.cfg.VerifyEvery, defaultVerifyEvery))
+		presence := time.NewTicker(presenceCheckEvery)
 		defer verify.Stop()
 		defer presence.Stop()
 		for {
@@ -130,7 +131,8 @@ func (o *Owner) StartRepairLoop(repair func(context.Context) error) {
 				return
 			}
 			if err := repair(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, clusterparts.ErrClosed) {
-				o.Log.Error("nftables table could not be verified", "by", o.cfg.Component, "table", o.cfg.Table, "error", err)
+				o.Log.Error("nftables table could not be verified",
+					"by", o.cfg.Component, "table", o.cfg.Table, "error", err)
 			}
 		}
 	})

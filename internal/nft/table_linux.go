@@ -19,10 +19,11 @@ func (c *Conn) libraryTable() *nftables.Table {
 	return &nftables.Table{Family: nftables.TableFamilyINet, Name: c.cfg.Table}
 }
 
-// callLibrary runs a request of c.lib. The caller holds c.mu. Our transactions need NETLINK_CAP_ACK, or each error would
-// echo a large message, but mdlayher/netlink cannot parse such answers: the option is off during the request.
+// callLibrary runs a request of c.lib. The caller holds c.mu. Our transactions need NETLINK_CAP_ACK, or each error
+// would echo a large message, but mdlayher/netlink cannot parse such answers: the option is off during the request.
 func (c *Conn) callLibrary(op string, request func() error) error {
-	err := cmp.Or(c.nl.SetOption(netlink.CapAcknowledge, false), request(), c.nl.SetOption(netlink.CapAcknowledge, true))
+	err := cmp.Or(c.nl.SetOption(netlink.CapAcknowledge, false), request(),
+		c.nl.SetOption(netlink.CapAcknowledge, true))
 	if err != nil {
 		c.drainSocket()
 		return wrapErrno(op, err)

@@ -12,9 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TryPlan has the kernel check a table like p, as "nft -c" does: the transaction is never committed, so no packet sees it. netns
-// is as in Config. If the kernel lacks a feature, the error matches errors.ErrUnsupported, and names the kernel's release and
-// the object that it refused.
+// TryPlan has the kernel check a table like p, as "nft -c" does: the transaction is never committed, so no packet sees
+// it. netns is as in Config. If the kernel lacks a feature, the error matches errors.ErrUnsupported, and names the
+// kernel's release and the object that it refused.
 func TryPlan(netns string, p *Plan) error {
 	c, err := openForTrial(netns)
 	if err != nil {
@@ -57,8 +57,8 @@ func (c *Conn) createOwnedTable() error {
 	return c.sendBatch(t, "trying the rules")
 }
 
-// withoutRepetition returns a table with the same features that fits an ordinary user's transaction: all sets with their first
-// elements, all chains, and each rule that has an expression which no rule before it has.
+// withoutRepetition returns a table with the same features that fits an ordinary user's transaction: all sets with
+// their first elements, all chains, and each rule that has an expression which no rule before it has.
 func (p *Plan) withoutRepetition() *Plan {
 	const maxElements = 32
 	small := &Plan{Table: p.Table, Sets: slices.Clone(p.Sets), Chains: slices.Clone(p.Chains)}

@@ -22,11 +22,14 @@ func (p *Plan) Validate() error {
 			faults.Addf(path, "names are 1 to 100 letters, digits, '-', '_', and unique")
 		}
 		sets[s.Name] = s
-		if len(s.Key) == 0 || !allTypes(s.Key, func(t Type) bool { return t.isKnown() && t != TypeVerdict }) || len(s.Key) > 5 {
+		if len(s.Key) == 0 || !allTypes(s.Key, func(t Type) bool { return t.isKnown() && t != TypeVerdict }) ||
+			len(s.Key) > 5 {
 			faults.Addf(path+".Key", "must be 1 to 5 fields")
 			continue
 		}
-		if !allTypes(s.Data, func(t Type) bool { return t.isKnown() }) || slices.Contains(s.Data, TypeVerdict) && !s.isVerdictMap() {
+		if !allTypes(s.Data, func(t Type) bool {
+			return t.isKnown()
+		}) || slices.Contains(s.Data, TypeVerdict) && !s.isVerdictMap() {
 			faults.Addf(path+".Data", "must be fields of known types, or TypeVerdict alone")
 			continue
 		}
@@ -36,9 +39,11 @@ func (p *Plan) Validate() error {
 		for j := range s.Elements {
 			e := &s.Elements[j]
 			switch {
-			case len(e.Key) != paddedLen(s.Key) || e.End != "" && (!s.Interval || len(e.End) != paddedLen(s.Key) || e.End < e.Key):
+			case len(e.Key) != paddedLen(s.Key) ||
+				e.End != "" && (!s.Interval || len(e.End) != paddedLen(s.Key) || e.End < e.Key):
 				faults.Addf(path, "element %d: the key does not fit the set", j)
-			case s.Data != nil && !s.isVerdictMap() && len(e.Data) != paddedLen(s.Data), s.Limits && len(e.Data) != 4, s.isVerdictMap() == (e.Verdict == nil):
+			case s.Data != nil && !s.isVerdictMap() && len(e.Data) != paddedLen(s.Data), s.Limits &&
+				len(e.Data) != 4, s.isVerdictMap() == (e.Verdict == nil):
 				faults.Addf(path, "element %d: the data do not fit the map", j)
 			case j > 0 && compareElements(s.Elements[j-1], *e) >= 0:
 				faults.Addf(path, "element %d: elements must be sorted, no key twice", j)
@@ -82,7 +87,9 @@ func (p *Plan) Validate() error {
 				case *Verdict:
 					target(path, e)
 				case *Lookup:
-					if s := sets[e.SetName]; s == nil || e.IsDestRegSet != (s.Data != nil) || e.IsDestRegSet && s.isVerdictMap() != (e.DestRegister == regVerdict) {
+					s := sets[e.SetName]
+					if s == nil || e.IsDestRegSet != (s.Data != nil) ||
+						e.IsDestRegSet && s.isVerdictMap() != (e.DestRegister == regVerdict) {
 						faults.Addf(path, "no set %q of the required kind", e.SetName)
 					}
 				case *Dynset:
@@ -102,7 +109,8 @@ func allTypes(ts []Type, ok func(Type) bool) bool {
 
 // validObjectName excludes '.', which separates a name from its generation.
 func validObjectName(s string) bool {
-	return s != "" && len(s) <= 100 && strings.Trim(s, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_") == "" &&
+	return s != "" && len(s) <= 100 &&
+		strings.Trim(s, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_") == "" &&
 		!strings.ContainsAny(s, ". \x00\n")
 }
 

@@ -39,7 +39,8 @@ func TestRequire(t *testing.T) {
 	} {
 		s := &spy{TB: t}
 		skipOrFail(s, c.err, c.ci)
-		if got, _, _ := strings.Cut(s.said, " "); got+" " != c.want && s.said != c.want || c.err != nil && !strings.Contains(s.said, "not permitted") {
+		got, _, _ := strings.Cut(s.said, " ")
+		if got+" " != c.want && s.said != c.want || c.err != nil && !strings.Contains(s.said, "not permitted") {
 			t.Errorf("refusal %v, CI %v: %q, want %q", c.err, c.ci, s.said, c.want)
 		}
 	}
@@ -62,7 +63,9 @@ func TestSocketLeftOpen(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer p.Close()
-	if said := s.end(); strings.Count(said, "left open: tcp ") != 1 || strings.Count(said, "left open: tcp6 ") != 1 || strings.Count(said, "left open: udp") != 1 {
+	said := s.end()
+	if strings.Count(said, "left open: tcp ") != 1 || strings.Count(said, "left open: tcp6 ") != 1 ||
+		strings.Count(said, "left open: udp") != 1 {
 		t.Errorf("said %q", said)
 	}
 }

@@ -12,8 +12,8 @@ import (
 
 const mountsEnv = "CLUSTERPARTS_NSTEST_MOUNTS"
 
-// WithOwnMounts runs the body of a top-level test in a process with a mount namespace of its own, so that no mount outlives it. It
-// needs no TestMain, and skips where the process may not mount.
+// WithOwnMounts runs the body of a top-level test in a process with a mount namespace of its own, so that no mount
+// outlives it. It needs no TestMain, and skips where the process may not mount.
 func WithOwnMounts(t *testing.T, test func()) {
 	t.Helper()
 	if os.Getenv(mountsEnv) == t.Name() {

@@ -5,7 +5,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// WithNetlink calls f with a handle in the host's namespace. Its library shares no code with the one that the product uses.
+// WithNetlink calls f with a handle in the host's namespace. Its library shares no code with the one that the product
+// uses.
 func (h *Host) WithNetlink(f func(*netlink.Handle) error) error {
 	return h.Do(func() error {
 		handle, err := netlink.NewHandle(unix.NETLINK_ROUTE)

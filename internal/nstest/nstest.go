@@ -45,7 +45,8 @@ func Run(m *testing.M) int {
 			return 1
 		}
 	}
-	// Kernel tests mostly wait, so more of them can overlap than there are cores. The command line, parsed later, overrides this.
+	// Kernel tests mostly wait, so more of them can overlap than there are cores. The command line, parsed later,
+	// overrides this.
 	if err := flag.Set("test.parallel", "16"); err != nil {
 		fmt.Fprintln(os.Stderr, "FAIL:", err)
 		return 1

@@ -83,7 +83,10 @@ func TestRouterAndSwitch(t *testing.T) {
 	echo(t, b, ":80")
 	echo(t, far, ":80")
 	for address, want := range map[string]string{
-		"10.0.0.2:80": "10.0.0.1\n", "[fd00::2]:80": "fd00::1\n", "10.9.0.2:80": "10.0.0.1\n", "[fd09::2]:80": "fd00::1\n",
+		"10.0.0.2:80":  "10.0.0.1\n",
+		"[fd00::2]:80": "fd00::1\n",
+		"10.9.0.2:80":  "10.0.0.1\n",
+		"[fd09::2]:80": "fd00::1\n",
 	} {
 		if got, err := ask(t, a, address); got != want || err != nil {
 			t.Errorf("%s says %q, %v; want %q", address, got, err, want)

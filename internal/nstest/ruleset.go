@@ -8,8 +8,9 @@ import (
 	"sync"
 )
 
-// Ruleset returns the output of "nft list ruleset" on the host. It fails the test if nft cannot list the rules or cannot
-// load its own listing again, with and without a flush. If nft is not installed it skips the test, or fails it in CI.
+// Ruleset returns the output of "nft list ruleset" on the host. It fails the test if nft cannot list the rules or
+// cannot load its own listing again, with and without a flush. If nft is not installed it skips the test, or fails it
+// in CI.
 func (h *Host) Ruleset() string {
 	h.net.t.Helper()
 	if _, err := exec.LookPath("nft"); err != nil {

@@ -20,8 +20,8 @@ import (
 	"testing"
 )
 
-// These tests check the source tree against the rules that CONTRIBUTING.md explains: which imports are allowed, how many
-// modules each package may link, and which calls are forbidden.
+// These tests check the source tree against the rules that CONTRIBUTING.md explains: which imports are allowed, how
+// many modules each package may link, and which calls are forbidden.
 
 const module = "github.com/clusterparts/clusterparts"
 
@@ -63,7 +63,8 @@ type listed struct {
 // golist runs go list for Linux, regardless of the host system.
 func golist(t *testing.T, args ...string) []listed {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "go", append([]string{"list", "-json=ImportPath,Standard,Module,Imports,Deps"}, args...)...)
+	cmd := exec.CommandContext(t.Context(),
+		"go", append([]string{"list", "-json=ImportPath,Standard,Module,Imports,Deps"}, args...)...)
 	cmd.Env = append(os.Environ(), "GOOS=linux", "GOARCH=amd64", "CGO_ENABLED=0")
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
@@ -151,7 +152,8 @@ func TestPartsImportNoneOfEachOther(t *testing.T) {
 			case isAboveParts(i) && !isAboveParts(p.ImportPath):
 				t.Errorf("%s imports %s, which stands above it", p.ImportPath, i)
 			case of != "" && of != part(p.ImportPath) && !isAboveParts(p.ImportPath):
-				t.Errorf("%s imports %s: the parts import none of each other, and root and internal import no part", p.ImportPath, i)
+				t.Errorf("%s imports %s: the parts import none of each other, and root and internal import no part",
+					p.ImportPath, i)
 			case strings.HasPrefix(i, module+"/examples/"):
 				t.Errorf("%s imports the example %s", p.ImportPath, i)
 			case i == "testing" && !forTests(rel):
@@ -163,7 +165,8 @@ func TestPartsImportNoneOfEachOther(t *testing.T) {
 
 // forTests reports whether a package is used only by tests.
 func forTests(rel string) bool {
-	return strings.HasSuffix(rel, "test") || rel == "internal/leak" || rel == "internal/scale" || rel == "internal/memnet"
+	return strings.HasSuffix(rel, "test") || rel == "internal/leak" || rel == "internal/scale" ||
+		rel == "internal/memnet"
 }
 
 // source is one file of the module. Tests and nested modules are excluded.
@@ -285,7 +288,8 @@ func TestNoDependencyInTheAPI(t *testing.T) {
 	enterRoot(t)
 	fset, all := sources(t)
 	for _, s := range all {
-		if strings.Contains("/"+s.dir+"/", "/internal/") || strings.HasPrefix(s.rel, "examples/") || strings.HasSuffix(s.dir, "adapter") {
+		if strings.Contains("/"+s.dir+"/", "/internal/") || strings.HasPrefix(s.rel, "examples/") ||
+			strings.HasSuffix(s.dir, "adapter") {
 			continue
 		}
 		names := imports(s.file)
@@ -303,7 +307,8 @@ func TestNoDependencyInTheAPI(t *testing.T) {
 					return true
 				}
 				path := names[x.Name]
-				if first, _, _ := strings.Cut(path, "/"); strings.Contains(first, ".") && path != module && !strings.HasPrefix(path, module+"/") {
+				first, _, _ := strings.Cut(path, "/")
+				if strings.Contains(first, ".") && path != module && !strings.HasPrefix(path, module+"/") {
 					t.Errorf("%s: %s shows %s.%s of %s", fset.Position(n.Pos()), what, x.Name, sel.Sel.Name, path)
 				}
 				return true

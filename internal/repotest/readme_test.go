@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// TestReadmeProgram builds the README's program in a module outside the repository, and compares its last line with the README's.
+// TestReadmeProgram builds the README's program in a module outside the repository, and compares its last line with the
+// README's.
 func TestReadmeProgram(t *testing.T) {
 	enterRoot(t)
 	readme, err := os.ReadFile("README.md")

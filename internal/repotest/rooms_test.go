@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// rooms has, for each package below cluster, the others there that it may import. None may import cluster itself, so none can see a
-// Node, a Config or Parts. cluster/DESIGN.md says what each is for.
+// rooms has, for each package below cluster, the others there that it may import. None may import cluster itself, so
+// none can see a Node, a Config or Parts. cluster/DESIGN.md says what each is for.
 var rooms = map[string]string{
 	"workload":         "internal/schema",
 	"internal/schema":  "",
@@ -68,19 +68,31 @@ var addons = []string{"ingress", "loadbalancer", "machines"}
 // benchProgram is no library. It is below cluster only to import the protocol of workers.
 const benchProgram = "cluster/internal/benchfleet"
 
-// withoutStore has the rooms that could work on a node that has no replica, each with the package of the store that it may import.
+// withoutStore has the rooms that could work on a node that has no replica, each with the package of the store that it
+// may import.
 var withoutStore = map[string]string{
-	"agent": "", "barrier": "", "dataplane": "", "events": "", "mirror": "", "peer": "", "podlog": "", "podnet": "", "podrun": "",
-	"timing": "", "volume": "", "podfiles": "",
-	"poddir":   "raftstore",     // for ErrVersion
-	"pressure": "raftstore/wal", // it wraps the store's file system, if there is one
+	"agent":     "",
+	"barrier":   "",
+	"dataplane": "",
+	"events":    "",
+	"mirror":    "",
+	"peer":      "",
+	"podlog":    "",
+	"podnet":    "",
+	"podrun":    "",
+	"timing":    "",
+	"volume":    "",
+	"podfiles":  "",
+	"poddir":    "raftstore",     // for ErrVersion
+	"pressure":  "raftstore/wal", // it wraps the store's file system, if there is one
 }
 
 func TestRoomsOfClusterImportDownwards(t *testing.T) {
 	const below = module + "/cluster/"
 	for _, p := range golist(t, below+"...") {
 		room, isBelow := strings.CutPrefix(p.ImportPath, below)
-		if first, _, _ := strings.Cut(room, "/"); slices.Contains(addons, first) || "cluster/"+room == benchProgram || room == "internal/sitetest" {
+		first, _, _ := strings.Cut(room, "/")
+		if slices.Contains(addons, first) || "cluster/"+room == benchProgram || room == "internal/sitetest" {
 			continue
 		}
 		allowed, known := rooms[room]

@@ -11,10 +11,11 @@ import (
 	"testing"
 )
 
-// Changing the host's clock does not affect a running store or member, because these packages use only monotonic time. There
-// are four exceptions: a backup records its creation time; a member's boot ID is derived from the wall clock (membership's
-// scenario "clock jumps" covers the consequences); a restore, before the store runs, chooses its revision by it; and a token of
-// etcdapi carries the time of its issue to other nodes, where a wrong clock changes how long it stays valid unused.
+// Changing the host's clock does not affect a running store or member, because these packages use only monotonic time.
+// There are four exceptions: a backup records its creation time; a member's boot ID is derived from the wall clock
+// (membership's scenario "clock jumps" covers the consequences); a restore, before the store runs, chooses its revision
+// by it; and a token of etcdapi carries the time of its issue to other nodes, where a wrong clock changes how long it
+// stays valid unused.
 func TestPartsReadNoWallClock(t *testing.T) {
 	enterRoot(t)
 	for part, allowed := range map[string][]string{
@@ -22,20 +23,24 @@ func TestPartsReadNoWallClock(t *testing.T) {
 		"raftstore":  {"newBackupInfo: Unix", "Backup: UnixNano", "advancePastLostRevisions: UnixMicro", "newToken: UnixMilli", "verifyToken: UnixMilli"},
 	} {
 		found, files, err := wallClockReads(part)
-		found = slices.DeleteFunc(found, func(f string) bool { // file truncation and request rounds, not time.Time methods
+		found = slices.DeleteFunc(found, func(f string) bool {
+			// File truncation and request rounds, not time.Time methods.
 			return part == "raftstore" && (strings.HasSuffix(f, ": Truncate") || strings.HasSuffix(f, ": Round"))
 		})
 		if err != nil || files < 20 || !slices.Equal(found, allowed) {
-			t.Errorf("%s: %d files, %v; the time of day is read in %q, allowed are %q", part, files, err, found, allowed)
+			t.Errorf("%s: %d files, %v; the time of day is read in %q, allowed are %q",
+				part, files, err, found, allowed)
 		}
 	}
 }
 
 // wallClockMethods are the methods of time.Time that expose the wall clock or strip the monotonic reading.
-var wallClockMethods = []string{"Unix", "UnixNano", "UnixMilli", "UnixMicro", "Date", "Clock", "AppendFormat", "AddDate", "Round", "Truncate"}
+var wallClockMethods = []string{
+	"Unix", "UnixNano", "UnixMilli", "UnixMicro", "Date", "Clock", "AppendFormat", "AddDate", "Round", "Truncate",
+}
 
-// wallClockReads lists the calls of wallClockMethods in non-test files under dir, as "function: method". It also returns the
-// number of files read.
+// wallClockReads lists the calls of wallClockMethods in non-test files under dir, as "function: method". It also
+// returns the number of files read.
 func wallClockReads(dir string) (found []string, files int, err error) {
 	err = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {

@@ -31,8 +31,8 @@ func CatchPanic(f func() error) (err error) {
 	return f()
 }
 
-// Forever runs a loop until ctx ends. If the loop returns earlier or panics, Forever calls failed and starts it again, after a
-// wait that doubles from 20 ms to maxWait. A run that lasted longer than maxWait resets the wait.
+// Forever runs a loop until ctx ends. If the loop returns earlier or panics, Forever calls failed and starts it again,
+// after a wait that doubles from 20 ms to maxWait. A run that lasted longer than maxWait resets the wait.
 func Forever(ctx context.Context, maxWait time.Duration, loop func(context.Context) error, failed func(error)) {
 	backoff := Backoff{First: 20 * time.Millisecond, Max: maxWait}
 	for {

@@ -6,7 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// openDirectory also refuses what was mounted a moment ago, where the kernel has openat2. The way to the top may cross mounts.
+// openDirectory also refuses what was mounted a moment ago, where the kernel has openat2. The way to the top may cross
+// mounts.
 func openDirectory(parent int, name string) (int, error) {
 	if parent != unix.AT_FDCWD {
 		fd, err := unix.Openat2(parent, name, &unix.OpenHow{Flags: openFlags, Resolve: unix.RESOLVE_NO_XDEV})

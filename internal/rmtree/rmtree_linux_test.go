@@ -55,7 +55,8 @@ func TestRemoveLeavesMounts(t *testing.T) {
 	nstest.WithOwnMounts(t, func() {
 		t.Chdir(t.TempDir())
 		write(t, "data/rows", "pod/a/bound/hidden", "pod/a/other", "pod/file", "pod/memory/hidden", "pod/z")
-		check(t, unix.Mount("data", "pod/a/bound", "", unix.MS_BIND, ""), unix.Mount("data/rows", "pod/file", "", unix.MS_BIND, ""),
+		check(t, unix.Mount("data", "pod/a/bound", "", unix.MS_BIND, ""),
+			unix.Mount("data/rows", "pod/file", "", unix.MS_BIND, ""),
 			unix.Mount("tmpfs", "pod/memory", "tmpfs", 0, ""))
 		write(t, "pod/memory/kept")
 		for _, path := range []string{"pod", "pod/a/bound", "pod/memory", "pod/file"} {
@@ -64,7 +65,8 @@ func TestRemoveLeavesMounts(t *testing.T) {
 			}
 		}
 		expectFiles(t, "data/rows", "pod/a/bound/rows", "pod/file", "pod/memory/kept")
-		check(t, unix.Unmount("pod/a/bound", 0), unix.Unmount("pod/file", 0), unix.Unmount("pod/memory", 0), rmtree.Remove("pod"))
+		check(t, unix.Unmount("pod/a/bound", 0), unix.Unmount("pod/file", 0), unix.Unmount("pod/memory", 0),
+			rmtree.Remove("pod"))
 		expectFiles(t, "data/rows")
 	})
 }

@@ -20,8 +20,8 @@ func remove(path string) error {
 	return removeAt(unix.AT_FDCWD, path, path)
 }
 
-// removeAt enters a directory only after the kernel has said that it is not empty. Of a mount point it says that it is busy, whatever
-// is mounted; comparing devices would miss a bind mount.
+// removeAt enters a directory only after the kernel has said that it is not empty. Of a mount point it says that it is
+// busy, whatever is mounted; comparing devices would miss a bind mount.
 func removeAt(parent int, name, path string) error {
 	err := unlink(parent, name, 0)
 	if errors.Is(err, unix.EISDIR) || errors.Is(err, unix.EPERM) {

@@ -12,18 +12,22 @@ import (
 
 // change sends a request and waits for its acknowledgement.
 func (c *Conn) change(kind netlink.HeaderType, flags netlink.HeaderFlags, request []byte) error {
-	_, err := c.Execute(netlink.Message{Header: netlink.Header{Type: kind, Flags: netlink.Request | netlink.Acknowledge | flags}, Data: request})
+	_, err := c.Execute(netlink.Message{
+		Header: netlink.Header{Type: kind, Flags: netlink.Request | netlink.Acknowledge | flags},
+		Data:   request,
+	})
 	return err
 }
 
-// linkRequest begins a request about the link with that index, or with 0 about the one that an attribute names. It sets the
-// flags in mask to those of flags.
+// linkRequest begins a request about the link with that index, or with 0 about the one that an attribute names. It sets
+// the flags in mask to those of flags.
 func linkRequest(index, flags, mask uint32) []byte {
 	b := binary.NativeEndian.AppendUint32(make([]byte, 4), index)
 	return binary.NativeEndian.AppendUint32(binary.NativeEndian.AppendUint32(b, flags), mask)
 }
 
-// Veth is a pair of links to be made. Set at most one of PeerThread and PeerNamespace; with neither, both ends stay together.
+// Veth is a pair of links to be made. Set at most one of PeerThread and PeerNamespace; with neither, both ends stay
+// together.
 type Veth struct {
 	Name, PeerName string
 	MTU            uint32 // of both ends; 0: the kernel's default
@@ -60,11 +64,15 @@ func (c *Conn) AddBridge(name string) error {
 	return c.addLink(request, "bridge", appendAttribute(nil, unix.IFLA_BR_MCAST_SNOOPING, []byte{0}))
 }
 
-// AddVXLAN makes a link that is down, and whose routes each have a Tunnel. It takes packets from any address and with any ID.
+// AddVXLAN makes a link that is down, and whose routes each have a Tunnel. It takes packets from any address and with
+// any ID.
 func (c *Conn) AddVXLAN(name string, port uint16, hardwareAddr []byte) error {
-	request := appendAttribute(appendString(linkRequest(0, 0, 0), unix.IFLA_IFNAME, name), unix.IFLA_ADDRESS, hardwareAddr)
-	options := appendAttribute(appendAttribute(nil, unix.IFLA_VXLAN_COLLECT_METADATA, []byte{1}), unix.IFLA_VXLAN_LEARNING, []byte{0})
-	return c.addLink(request, "vxlan", appendAttribute(options, unix.IFLA_VXLAN_PORT, binary.BigEndian.AppendUint16(nil, port)))
+	request := appendAttribute(appendString(linkRequest(0, 0, 0), unix.IFLA_IFNAME, name), unix.IFLA_ADDRESS,
+		hardwareAddr)
+	options := appendAttribute(appendAttribute(nil, unix.IFLA_VXLAN_COLLECT_METADATA, []byte{1}),
+		unix.IFLA_VXLAN_LEARNING, []byte{0})
+	return c.addLink(request,
+		"vxlan", appendAttribute(options, unix.IFLA_VXLAN_PORT, binary.BigEndian.AppendUint16(nil, port)))
 }
 
 func (c *Conn) addLink(request []byte, kind string, options []byte) error {
@@ -104,11 +112,13 @@ func (c *Conn) SetAlias(link uint32, alias string) error {
 // OmitLinkLocalAddr keeps a link from generating an IPv6 address when it comes up.
 func (c *Conn) OmitLinkLocalAddr(link uint32) error {
 	const generateNone = 1 // IN6_ADDR_GEN_MODE_NONE
-	mode := appendAttribute(nil, unix.AF_INET6, appendAttribute(nil, unix.IFLA_INET6_ADDR_GEN_MODE, []byte{generateNone}))
+	mode := appendAttribute(nil, unix.AF_INET6,
+		appendAttribute(nil, unix.IFLA_INET6_ADDR_GEN_MODE, []byte{generateNone}))
 	return c.change(unix.RTM_SETLINK, 0, appendAttribute(linkRequest(link, 0, 0), unix.IFLA_AF_SPEC, mode))
 }
 
-// AddAddr gives a link an address for ever. The default of Local is the address of Prefix. An IPv4 network gets its broadcast address.
+// AddAddr gives a link an address for ever. The default of Local is the address of Prefix. An IPv4 network gets its
+// broadcast address.
 func (c *Conn) AddAddr(a Addr) error {
 	request := appendUint32(addrRequest(a), unix.IFA_FLAGS, a.Flags)
 	if ip, bits := a.Prefix.Addr(), a.Prefix.Bits(); ip.Is4() && bits < 31 {
@@ -129,11 +139,12 @@ func (c *Conn) DeleteAddr(a Addr) error { return c.change(unix.RTM_DELADDR, 0, a
 func addrRequest(a Addr) []byte {
 	ip := a.Prefix.Addr()
 	b := binary.NativeEndian.AppendUint32([]byte{byte(familyOf(ip)), byte(a.Prefix.Bits()), 0, a.Scope}, a.Link)
-	return appendAttribute(appendAttribute(b, unix.IFA_LOCAL, cmp.Or(a.Local, ip).AsSlice()), unix.IFA_ADDRESS, ip.AsSlice())
+	return appendAttribute(appendAttribute(b, unix.IFA_LOCAL, cmp.Or(a.Local, ip).AsSlice()), unix.IFA_ADDRESS,
+		ip.AsSlice())
 }
 
-// ReplaceRoute adds a route to the main table, in place of one with the same destination and metric. The default of Type is
-// Unicast, that of Protocol the one of "ip route add".
+// ReplaceRoute adds a route to the main table, in place of one with the same destination and metric. The default of
+// Type is Unicast, that of Protocol the one of "ip route add".
 func (c *Conn) ReplaceRoute(r Route) error {
 	r.Type, r.Protocol = cmp.Or(r.Type, Unicast), cmp.Or(r.Protocol, unix.RTPROT_BOOT)
 	scope := byte(unix.RT_SCOPE_UNIVERSE)
@@ -149,7 +160,8 @@ func appendTunnel(b []byte, t Tunnel) []byte {
 		return b
 	}
 	const withChecksum = 1 // TUNNEL_CSUM
-	encap := appendAttribute(appendAttribute(nil, tunnelID, binary.BigEndian.AppendUint64(nil, t.ID)), tunnelDst, t.Dst.AsSlice())
+	encap := appendAttribute(appendAttribute(nil, tunnelID, binary.BigEndian.AppendUint64(nil, t.ID)), tunnelDst,
+		t.Dst.AsSlice())
 	encap = appendAttribute(encap, tunnelFlags, []byte{0, withChecksum})
 	if t.Src.IsValid() {
 		encap = appendAttribute(encap, tunnelSrc, t.Src.AsSlice())
@@ -158,12 +170,14 @@ func appendTunnel(b []byte, t Tunnel) []byte {
 	if t.Dst.Is4() {
 		kind = encapIPv4
 	}
-	return appendAttribute(appendAttribute(b, rtaEncapType, binary.NativeEndian.AppendUint16(nil, kind)), rtaEncap|unix.NLA_F_NESTED, encap)
+	return appendAttribute(appendAttribute(b, rtaEncapType, binary.NativeEndian.AppendUint16(nil, kind)),
+		rtaEncap|unix.NLA_F_NESTED, encap)
 }
 
 // ReplaceNeighbour sets the hardware address of a neighbour for good.
 func (c *Conn) ReplaceNeighbour(link uint32, addr netip.Addr, hardwareAddr []byte) error {
-	return c.change(unix.RTM_NEWNEIGH, netlink.Create|netlink.Replace, appendAttribute(neighbourRequest(link, addr), unix.NDA_LLADDR, hardwareAddr))
+	return c.change(unix.RTM_NEWNEIGH, netlink.Create|netlink.Replace,
+		appendAttribute(neighbourRequest(link, addr), unix.NDA_LLADDR, hardwareAddr))
 }
 
 // DeleteNeighbour undoes ReplaceNeighbour.
@@ -173,7 +187,8 @@ func (c *Conn) DeleteNeighbour(link uint32, addr netip.Addr) error {
 
 func neighbourRequest(link uint32, addr netip.Addr) []byte {
 	b := binary.NativeEndian.AppendUint32([]byte{byte(familyOf(addr)), 0, 0, 0}, link)
-	return appendAttribute(append(binary.NativeEndian.AppendUint16(b, unix.NUD_PERMANENT), 0, 0), unix.NDA_DST, addr.AsSlice())
+	return appendAttribute(append(binary.NativeEndian.AppendUint16(b, unix.NUD_PERMANENT), 0, 0), unix.NDA_DST,
+		addr.AsSlice())
 }
 
 // DeleteRoute removes a listed route from the main table.
@@ -186,7 +201,9 @@ func routeRequest(r Route, scope byte) []byte {
 	if r.OnLink {
 		flags = unix.RTNH_F_ONLINK
 	}
-	b := []byte{byte(familyOf(r.Dst.Addr())), byte(r.Dst.Bits()), 0, 0, unix.RT_TABLE_MAIN, r.Protocol, scope, byte(r.Type)}
+	b := []byte{
+		byte(familyOf(r.Dst.Addr())), byte(r.Dst.Bits()), 0, 0, unix.RT_TABLE_MAIN, r.Protocol, scope, byte(r.Type),
+	}
 	b = appendAttribute(binary.NativeEndian.AppendUint32(b, flags), unix.RTA_DST, r.Dst.Addr().AsSlice())
 	if r.Gateway.IsValid() {
 		b = appendAttribute(b, unix.RTA_GATEWAY, r.Gateway.AsSlice())

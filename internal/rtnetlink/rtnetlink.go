@@ -1,8 +1,8 @@
-// Package rtnetlink reads and changes the links, addresses and routes of a Linux network namespace. The reading half compiles on
-// every system, and [Dial] fails on the others. An error of the kernel wraps its syscall.Errno.
+// Package rtnetlink reads and changes the links, addresses and routes of a Linux network namespace. The reading half
+// compiles on every system, and [Dial] fails on the others. An error of the kernel wraps its syscall.Errno.
 //
-// It has only what this module needs, where vishvananda/netlink would add two modules and half a megabyte to each program. The
-// tests use that library as their oracle.
+// It has only what this module needs, where vishvananda/netlink would add two modules and half a megabyte to each
+// program. The tests use that library as their oracle.
 package rtnetlink
 
 import (
@@ -91,7 +91,8 @@ type Link struct {
 type Addr struct {
 	Link  uint32
 	Local netip.Addr
-	// Prefix has the length of the network, and is not masked. Its address is the peer's on a point-to-point link, else Local.
+	// Prefix has the length of the network, and is not masked. Its address is the peer's on a point-to-point link, else
+	// Local.
 	Prefix netip.Prefix
 	Scope  uint8  // RT_SCOPE_…
 	Flags  uint32 // IFA_F_…
@@ -135,8 +136,8 @@ func parseTunnel(encap []byte) (t Tunnel) {
 // Conn is a route netlink socket. A Conn that has joined groups is for events only, as they would mix with replies.
 type Conn struct{ *netlink.Conn }
 
-// Dial opens a socket in the network namespace at a path, or in that of the calling thread if the path is empty, and joins
-// multicast groups (RTNLGRP_…).
+// Dial opens a socket in the network namespace at a path, or in that of the calling thread if the path is empty, and
+// joins multicast groups (RTNLGRP_…).
 func Dial(netns string, groups ...uint32) (*Conn, error) {
 	var cfg netlink.Config
 	if netns != "" {
@@ -178,8 +179,9 @@ func (c *Conn) Addrs(f Family) (addrs []Addr, complete bool, err error) {
 	return dump(c, getAddr, []byte{0: byte(f), addrHeader - 1: 0}, ParseAddr)
 }
 
-// Routes lists the routes of a family, a type and a protocol in all tables. A type or protocol of 0 matches any. The kernel sends
-// all routes, perhaps a million, unless the socket has the option netlink.GetStrictCheck. See [Conn.Links] for complete.
+// Routes lists the routes of a family, a type and a protocol in all tables. A type or protocol of 0 matches any. The
+// kernel sends all routes, perhaps a million, unless the socket has the option netlink.GetStrictCheck. See [Conn.Links]
+// for complete.
 func (c *Conn) Routes(f Family, t RouteType, protocol uint8) (routes []Route, complete bool, err error) {
 	request := []byte{0: byte(f), 5: protocol, RouteTypeOffset: byte(t), routeHeader - 1: 0}
 	routes, complete, err = dump(c, getRoute, request, ParseRoute)
@@ -190,7 +192,8 @@ func (c *Conn) Routes(f Family, t RouteType, protocol uint8) (routes []Route, co
 
 // LookUpRoute returns the route that a packet to a would take, or an error if there is none. It takes about 15 µs.
 func (c *Conn) LookUpRoute(a netip.Addr) (Route, error) {
-	reply, err := c.get(getRoute, appendAttribute([]byte{byte(familyOf(a)), byte(a.BitLen()), routeHeader - 1: 0}, rtaDst, a.AsSlice()))
+	reply, err := c.get(getRoute,
+		appendAttribute([]byte{byte(familyOf(a)), byte(a.BitLen()), routeHeader - 1: 0}, rtaDst, a.AsSlice()))
 	if err != nil {
 		return Route{}, err
 	}
@@ -204,7 +207,10 @@ func (c *Conn) HasIPv6Addr(a netip.Addr) bool {
 }
 
 func (c *Conn) get(kind netlink.HeaderType, request []byte) ([]byte, error) {
-	replies, err := c.Execute(netlink.Message{Header: netlink.Header{Type: kind, Flags: netlink.Request}, Data: request})
+	replies, err := c.Execute(netlink.Message{
+		Header: netlink.Header{Type: kind, Flags: netlink.Request},
+		Data:   request,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -214,8 +220,13 @@ func (c *Conn) get(kind netlink.HeaderType, request []byte) ([]byte, error) {
 	return replies[0].Data, nil
 }
 
-func dump[T any](c *Conn, kind netlink.HeaderType, request []byte, parse func([]byte) (T, error)) (all []T, complete bool, err error) {
-	replies, err := c.Execute(netlink.Message{Header: netlink.Header{Type: kind, Flags: netlink.Request | netlink.Dump}, Data: request})
+func dump[T any](
+	c *Conn, kind netlink.HeaderType, request []byte, parse func([]byte) (T, error),
+) (all []T, complete bool, err error) {
+	replies, err := c.Execute(netlink.Message{
+		Header: netlink.Header{Type: kind, Flags: netlink.Request | netlink.Dump},
+		Data:   request,
+	})
 	if err != nil {
 		return nil, false, err
 	}
@@ -262,7 +273,11 @@ func parseLink(msg []byte) (Link, error) {
 	if err != nil {
 		return Link{}, err
 	}
-	l := Link{Type: binary.NativeEndian.Uint16(msg[2:]), Index: binary.NativeEndian.Uint32(msg[4:]), Flags: binary.NativeEndian.Uint32(msg[8:])}
+	l := Link{
+		Type:  binary.NativeEndian.Uint16(msg[2:]),
+		Index: binary.NativeEndian.Uint32(msg[4:]),
+		Flags: binary.NativeEndian.Uint32(msg[8:]),
+	}
 	l.PeerNamespace = -1
 	for attrs.Next() {
 		switch attrs.Type() {

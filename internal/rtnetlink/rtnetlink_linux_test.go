@@ -34,7 +34,8 @@ func openVeth(t *testing.T) (*nstest.Host, *rtnetlink.Conn, rtnetlink.Link) {
 	var l rtnetlink.Link
 	for _, name := range []string{"b", "a"} {
 		l, err = c.Link(name)
-		check(t, err, c.OmitLinkLocalAddr(l.Index), c.SetAlias(l.Index, "end "+name), c.SetLinkFlag(l.Index, unix.IFF_UP, true))
+		check(t, err, c.OmitLinkLocalAddr(l.Index), c.SetAlias(l.Index, "end "+name),
+			c.SetLinkFlag(l.Index, unix.IFF_UP, true))
 	}
 	return host, c, l
 }
@@ -60,14 +61,16 @@ func TestLinks(t *testing.T) {
 	var ours, oracle []string
 	for _, l := range links {
 		if l.Alias != "" {
-			ours = append(ours, fmt.Sprintf("%s %q %d %x %v %v", l.Name, l.Alias, l.MTU, l.HardwareAddr, l.Flags&unix.IFF_UP != 0, l.Master == bridge.Index))
+			ours = append(ours, fmt.Sprintf("%s %q %d %x %v %v",
+				l.Name, l.Alias, l.MTU, l.HardwareAddr, l.Flags&unix.IFF_UP != 0, l.Master == bridge.Index))
 		}
 	}
 	check(t, host.WithNetlink(func(h *netlink.Handle) error {
 		links, err := h.LinkList()
 		for _, link := range links {
 			if l := link.Attrs(); link.Type() == "veth" {
-				oracle = append(oracle, fmt.Sprintf("%s %q %d %x %v %v", l.Name, l.Alias, l.MTU, []byte(l.HardwareAddr), l.RawFlags&unix.IFF_UP != 0, l.MasterIndex == int(bridge.Index)))
+				oracle = append(oracle, fmt.Sprintf("%s %q %d %x %v %v", l.Name, l.Alias, l.MTU, []byte(l.HardwareAddr),
+					l.RawFlags&unix.IFF_UP != 0, l.MasterIndex == int(bridge.Index)))
 			}
 		}
 		return err
@@ -84,8 +87,16 @@ func TestAddrs(t *testing.T) {
 	const flags = unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE | unix.IFA_F_DEPRECATED
 	first := rtnetlink.Addr{Link: a.Index, Prefix: netip.MustParsePrefix("10.1.0.1/24")}
 	check(t, c.AddAddr(first),
-		c.AddAddr(rtnetlink.Addr{Link: a.Index, Prefix: netip.MustParsePrefix("10.2.0.1/32"), Scope: unix.RT_SCOPE_HOST}),
-		c.AddAddr(rtnetlink.Addr{Link: a.Index, Prefix: netip.MustParsePrefix("10.3.0.2/32"), Local: netip.MustParseAddr("10.3.0.1")}),
+		c.AddAddr(rtnetlink.Addr{
+			Link:   a.Index,
+			Prefix: netip.MustParsePrefix("10.2.0.1/32"),
+			Scope:  unix.RT_SCOPE_HOST,
+		}),
+		c.AddAddr(rtnetlink.Addr{
+			Link:   a.Index,
+			Prefix: netip.MustParsePrefix("10.3.0.2/32"),
+			Local:  netip.MustParseAddr("10.3.0.1"),
+		}),
 		c.AddAddr(rtnetlink.Addr{Link: a.Index, Prefix: netip.MustParsePrefix("fd01::1/128"), Flags: flags}))
 	if err := c.AddAddr(first); !errors.Is(err, unix.EEXIST) {
 		t.Errorf("adding an address again: %v, want EEXIST", err)
@@ -94,7 +105,8 @@ func TestAddrs(t *testing.T) {
 		all, _, err := c.Addrs(rtnetlink.AnyFamily)
 		for _, x := range all {
 			if x.Link == a.Index {
-				ours, listed = append(ours, fmt.Sprintf("%v/%d %d %#x", x.Local, x.Prefix.Bits(), x.Scope, x.Flags&flags)), append(listed, x)
+				ours = append(ours, fmt.Sprintf("%v/%d %d %#x", x.Local, x.Prefix.Bits(), x.Scope, x.Flags&flags))
+				listed = append(listed, x)
 			}
 		}
 		check(t, err, host.WithNetlink(func(h *netlink.Handle) error {
@@ -110,7 +122,8 @@ func TestAddrs(t *testing.T) {
 	}
 	ours, oracle, listed := read()
 	expect(t, ours, oracle, "10.1.0.1/24 0 0x0", "10.2.0.1/32 254 0x0", "10.3.0.1/32 0 0x0", "fd01::1/128 0 0x222")
-	if r, err := c.LookUpRoute(netip.MustParseAddr("10.1.0.255")); err != nil || r.Type != rtnetlink.Broadcast || r.Link != a.Index {
+	r, err := c.LookUpRoute(netip.MustParseAddr("10.1.0.255"))
+	if err != nil || r.Type != rtnetlink.Broadcast || r.Link != a.Index {
 		t.Errorf("the route to the broadcast address: %+v, %v", r, err)
 	}
 	if !c.HasIPv6Addr(netip.MustParseAddr("fd01::1")) || c.HasIPv6Addr(netip.MustParseAddr("fd01::2")) {
@@ -136,18 +149,22 @@ func TestRoutes(t *testing.T) {
 		r.Protocol, r.Metric = protocol, 2000
 		check(t, c.ReplaceRoute(r))
 	}
-	check(t, c.ReplaceRoute(rtnetlink.Route{Dst: netip.MustParsePrefix("10.9.0.0/16"), Link: a.Index})) // of another protocol
+	// Of another protocol.
+	check(t, c.ReplaceRoute(rtnetlink.Route{Dst: netip.MustParsePrefix("10.9.0.0/16"), Link: a.Index}))
 	read := func() (ours, oracle []string, listed []rtnetlink.Route) {
 		v4, _, err4 := c.Routes(rtnetlink.IPv4, 0, protocol)
 		v6, _, err6 := c.Routes(rtnetlink.IPv6, 0, protocol)
 		listed = append(v4, v6...)
 		for _, r := range listed {
-			ours = append(ours, fmt.Sprintf("%v %d %x %d %v", r.Dst, r.Type, r.Gateway.AsSlice(), r.Metric, r.Main && r.Link == a.Index))
+			ours = append(ours, fmt.Sprintf("%v %d %x %d %v",
+				r.Dst, r.Type, r.Gateway.AsSlice(), r.Metric, r.Main && r.Link == a.Index))
 		}
 		check(t, err4, err6, host.WithNetlink(func(h *netlink.Handle) error {
-			all, err := h.RouteListFiltered(netlink.FAMILY_ALL, &netlink.Route{Protocol: protocol}, netlink.RT_FILTER_PROTOCOL)
+			all, err := h.RouteListFiltered(netlink.FAMILY_ALL, &netlink.Route{Protocol: protocol},
+				netlink.RT_FILTER_PROTOCOL)
 			for _, r := range all {
-				oracle = append(oracle, fmt.Sprintf("%v %d %x %d %v", r.Dst, r.Type, []byte(r.Gw), r.Priority, r.LinkIndex == int(a.Index)))
+				oracle = append(oracle, fmt.Sprintf("%v %d %x %d %v",
+					r.Dst, r.Type, []byte(r.Gw), r.Priority, r.LinkIndex == int(a.Index)))
 			}
 			return err
 		}))

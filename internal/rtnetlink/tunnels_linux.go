@@ -30,7 +30,10 @@ func parseNeighbour(msg []byte) (Neighbour, error) {
 	if err != nil {
 		return Neighbour{}, err
 	}
-	n := Neighbour{Link: binary.NativeEndian.Uint32(msg[4:]), Permanent: binary.NativeEndian.Uint16(msg[8:])&unix.NUD_PERMANENT != 0}
+	n := Neighbour{
+		Link:      binary.NativeEndian.Uint32(msg[4:]),
+		Permanent: binary.NativeEndian.Uint16(msg[8:])&unix.NUD_PERMANENT != 0,
+	}
 	for attrs.Next() {
 		switch attrs.Type() {
 		case unix.NDA_DST:

@@ -1,7 +1,7 @@
 // Package scale sizes tests: how many seeds, steps or objects a test tries. Only test code imports it.
 //
-// The environment variable CLUSTERPARTS_SCALE is the factor for the sizes that tests state: 0.1 by default, which is what each
-// commit runs, 1 for the search for planted faults, 10 in the nightly run.
+// The environment variable CLUSTERPARTS_SCALE is the factor for the sizes that tests state: 0.1 by default, which is
+// what each commit runs, 1 for the search for planted faults, 10 in the nightly run.
 package scale
 
 import (

@@ -25,7 +25,15 @@ func TestTimes(t *testing.T) {
 		n      int
 		factor float64
 		want   int
-	}{{100, 1, 100}, {100, 0.1, 10}, {3, 0.1, 1}, {0, 50, 1}, {25, 50, 1250}, {15, 0.1, 2}, {math.MaxInt32, 50, math.MaxInt32}} {
+	}{
+		{100, 1, 100},
+		{100, 0.1, 10},
+		{3, 0.1, 1},
+		{0, 50, 1},
+		{25, 50, 1250},
+		{15, 0.1, 2},
+		{math.MaxInt32, 50, math.MaxInt32},
+	} {
 		if got := multiply(c.n, c.factor); got != c.want {
 			t.Errorf("times(%d, %v) = %d, want %d", c.n, c.factor, got, c.want)
 		}

@@ -39,7 +39,8 @@ func Seeds(t testing.TB, n int) iter.Seq[uint64] {
 	var suspect uint64 // the last seed that was drawn before a failure
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Logf("%d seeds from %s=%d at %s=%v; the last one drawn before the failure was %d", count, SeedEnv, first, Env, Factor(), suspect)
+			t.Logf("%d seeds from %s=%d at %s=%v; the last one drawn before the failure was %d",
+				count, SeedEnv, first, Env, Factor(), suspect)
 		}
 	})
 	return func(yield func(uint64) bool) {

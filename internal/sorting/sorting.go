@@ -1,6 +1,7 @@
-// Package sorting sorts with little machine code. The functions of package slices compile a sorting algorithm of about 12 kB
-// for each type of slice, and these share one. They give the same order. Above a dozen elements they allocate and are slower,
-// so hot paths use package slices. So do sorts of strings, numbers and pointers, whose code is in each program anyway.
+// Package sorting sorts with little machine code. The functions of package slices compile a sorting algorithm of about
+// 12 kB for each type of slice, and these share one. They give the same order. Above a dozen elements they allocate and
+// are slower, so hot paths use package slices. So do sorts of strings, numbers and pointers, whose code is in each
+// program anyway.
 package sorting
 
 import (

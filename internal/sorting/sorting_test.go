@@ -16,7 +16,8 @@ func TestSameOrderAsSlices(t *testing.T) {
 		for i := range n {
 			input = append(input, pair{r.IntN(10), i})
 		}
-		if got, want := Collect(slices.Values(input), byKey), slices.SortedFunc(slices.Values(input), byKey); !slices.Equal(got, want) {
+		if got, want := Collect(slices.Values(input), byKey), slices.SortedFunc(slices.Values(input),
+			byKey); !slices.Equal(got, want) {
 			t.Fatalf("Collect gives %v, want %v", got, want)
 		}
 		want := slices.SortedStableFunc(slices.Values(input), byKey)

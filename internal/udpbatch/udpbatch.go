@@ -1,5 +1,5 @@
-// Package udpbatch answers datagrams in batches, without allocating. On Linux one system call reads a batch (recvmmsg) and
-// one writes its replies (sendmmsg). On other systems and on custom networks a batch has one datagram.
+// Package udpbatch answers datagrams in batches, without allocating. On Linux one system call reads a batch (recvmmsg)
+// and one writes its replies (sendmmsg). On other systems and on custom networks a batch has one datagram.
 package udpbatch
 
 import (

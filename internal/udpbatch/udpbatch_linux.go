@@ -57,7 +57,8 @@ func ListenWith(ctx context.Context, lc net.ListenConfig, address string, socket
 	return listenMmsg(ctx, lc, address, sockets, requestLen, room)
 }
 
-// FreeBind is a Control function with which a socket can bind an address that the machine does not have. It serves both families.
+// FreeBind is a Control function with which a socket can bind an address that the machine does not have. It serves both
+// families.
 func FreeBind(_, _ string, c syscall.RawConn) error {
 	return setSockoptInt(c, unix.IPPROTO_IP, unix.IP_FREEBIND, 1)
 }
@@ -71,7 +72,9 @@ func ListenWhole(ctx context.Context, address string) (Socket, error) {
 	return all[0], nil
 }
 
-func listenMmsg(ctx context.Context, lc net.ListenConfig, address string, sockets, dataLen, room int) ([]Socket, error) {
+func listenMmsg(
+	ctx context.Context, lc net.ListenConfig, address string, sockets, dataLen, room int,
+) ([]Socket, error) {
 	control := lc.Control // the first bind is without SO_REUSEPORT, so that it fails if the address is taken
 	var all []Socket
 	for range sockets {
@@ -122,8 +125,12 @@ func newMmsgSocket(pc *net.UDPConn, dataLen, room int) (*mmsgSocket, error) {
 		return nil, err
 	}
 	s := &mmsgSocket{
-		UDPConn: pc, raw: raw, messages: make([]Message, batchLen), in: make([]mmsghdr, batchLen), out: make([]mmsghdr, batchLen),
-		names: make([][nameLen]byte, batchLen),
+		UDPConn:  pc,
+		raw:      raw,
+		messages: make([]Message, batchLen),
+		in:       make([]mmsghdr, batchLen),
+		out:      make([]mmsghdr, batchLen),
+		names:    make([][nameLen]byte, batchLen),
 	}
 	s.read, s.write = s.recvmmsg, s.sendmmsg
 	pc.SetReadBuffer(recvBufferLen) //nolint:errcheck // best effort
@@ -190,8 +197,9 @@ func (s *mmsgSocket) Read() ([]Message, error) {
 	return s.messages[:s.got], nil
 }
 
-// recvmmsg and sendmmsg use raw system calls, which the runtime does not see. They never block, but a large batch takes more
-// than 20 µs, after which the runtime would hand the processor to another thread. That would cost a fifth of the CPU time.
+// recvmmsg and sendmmsg use raw system calls, which the runtime does not see. They never block, but a large batch takes
+// more than 20 µs, after which the runtime would hand the processor to another thread. That would cost a fifth of the
+// CPU time.
 func (s *mmsgSocket) recvmmsg(fd uintptr) bool {
 	n, _, errno := unix.RawSyscall6(unix.SYS_RECVMMSG, fd, uintptr(unsafe.Pointer(&s.in[0])), batchLen, 0, 0, 0)
 	switch errno {
@@ -233,7 +241,8 @@ func (s *mmsgSocket) Write() {
 }
 
 func (s *mmsgSocket) sendmmsg(fd uintptr) bool {
-	n, _, errno := unix.RawSyscall6(unix.SYS_SENDMMSG, fd, uintptr(unsafe.Pointer(&s.out[s.sent])), uintptr(s.got-s.sent), 0, 0, 0)
+	n, _, errno := unix.RawSyscall6(unix.SYS_SENDMMSG, fd, uintptr(unsafe.Pointer(&s.out[s.sent])),
+		uintptr(s.got-s.sent), 0, 0, 0)
 	switch errno {
 	case 0:
 		s.sent += int(n)

@@ -125,7 +125,8 @@ func TestBusySocketYields(t *testing.T) {
 			heard <- struct{}{}
 		}
 	})
-	// On a busy machine, a thread that has fetched the event may be kept from passing it on. So the median round counts.
+	// On a busy machine, a thread that has fetched the event may be kept from passing it on. So the median round
+	// counts.
 	var rounds []int
 	for range 21 {
 		if _, err := busy.WriteTo(make([]byte, 1), other.LocalAddr()); err != nil {

@@ -6,8 +6,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// FieldErrors collects the faults of one object, through the methods Add, Addf and Check of [manifest.Faults]. The zero value is
-// ready to use.
+// FieldErrors collects the faults of one object, through the methods Add, Addf and Check of [manifest.Faults]. The zero
+// value is ready to use.
 type FieldErrors struct {
 	Object string // for example "Service default/web"; it may be set at any time before Err
 	manifest.Faults

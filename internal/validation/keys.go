@@ -2,8 +2,8 @@ package validation
 
 import "strings"
 
-// NameFromKey fills in an object's empty namespace and name from the key of its row, and refuses those that contradict it.
-// namespace is nil for a kind that has none.
+// NameFromKey fills in an object's empty namespace and name from the key of its row, and refuses those that contradict
+// it. namespace is nil for a kind that has none.
 func NameFromKey(kind, key string, namespace, name *string) error {
 	errs := FieldErrors{Object: kind + " " + key}
 	fill := func(path string, field *string, want string) {

@@ -7,8 +7,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// AddErrors takes over the faults in err, which another validation has found in a part of the object. prefix is that part's path
-// with a final dot, or empty.
+// AddErrors takes over the faults in err, which another validation has found in a part of the object. prefix is that
+// part's path with a final dot, or empty.
 func (e *FieldErrors) AddErrors(prefix string, err error) {
 	if joined, ok := err.(interface{ Unwrap() []error }); ok { //nolint:errorlint // it walks the tree itself
 		for _, err := range joined.Unwrap() {

@@ -5,8 +5,8 @@ import (
 	"maps"
 )
 
-// Rejections counts the values that a part has rejected, and logs each one once: again only when the reason changes, or when
-// the object was valid in between. It is not safe for concurrent use.
+// Rejections counts the values that a part has rejected, and logs each one once: again only when the reason changes, or
+// when the object was valid in between. It is not safe for concurrent use.
 type Rejections struct {
 	log     *slog.Logger
 	message string
@@ -14,14 +14,14 @@ type Rejections struct {
 	reasons map[string]string // object to the reason for its last rejection
 }
 
-// NewRejections returns an empty record. A rejection is logged as a warning with this message and the attributes "object"
-// and "error".
+// NewRejections returns an empty record. A rejection is logged as a warning with this message and the attributes
+// "object" and "error".
 func NewRejections(log *slog.Logger, message string) *Rejections {
 	return &Rejections{log: log, message: message, reasons: map[string]string{}}
 }
 
-// Record notes the outcome of validating object, for example "Service default/web", and returns err. A nil err means that
-// the object is valid.
+// Record notes the outcome of validating object, for example "Service default/web", and returns err. A nil err means
+// that the object is valid.
 func (r *Rejections) Record(object string, err error) error {
 	if err == nil {
 		delete(r.reasons, object)
@@ -30,7 +30,8 @@ func (r *Rejections) Record(object string, err error) error {
 	r.total++
 	if reason := err.Error(); r.reasons[object] != reason {
 		r.reasons[object] = reason
-		r.log.Warn(r.message, "object", object, "error", err) //nolint:sloglint // each caller of NewRejections passes a constant
+		r.log.Warn(r.message, "object", object,
+			"error", err) //nolint:sloglint // each caller of NewRejections passes a constant
 	}
 	return err
 }

@@ -22,7 +22,8 @@ func TestFieldErrors(t *testing.T) {
 	if !errors.As(err, &first) || first.Path != "spec.type" {
 		t.Errorf("the first fault is %+v", first)
 	}
-	if want := "Service default/web: spec.type: unknown\nService default/web: spec.ports[0].port: 0 is not between 1 and 65535"; err.Error() != want {
+	want := "Service default/web: spec.type: unknown\nService default/web: spec.ports[0].port: 0 is not between 1 and 65535"
+	if err.Error() != want {
 		t.Errorf("got %q\nwant %q", err, want)
 	}
 }
@@ -45,7 +46,8 @@ func TestRejectionsLogEachReasonOnce(t *testing.T) {
 			t.Errorf("step %d returned %v", i, got)
 		}
 		if lines() != step.lines || r.Total() != step.total {
-			t.Errorf("step %d: %d lines and %d rejections, want %d and %d", i, lines(), r.Total(), step.lines, step.total)
+			t.Errorf("step %d: %d lines and %d rejections, want %d and %d",
+				i, lines(), r.Total(), step.lines, step.total)
 		}
 	}
 	r.Forget("a")

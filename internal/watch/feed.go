@@ -7,8 +7,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Feed is a *[Set] for the fields of exported types. Go compiles the methods of a generic struct again in each package that can
-// reach it, also through private fields, and an interface has no code.
+// Feed is a *[Set] for the fields of exported types. Go compiles the methods of a generic struct again in each package
+// that can reach it, also through private fields, and an interface has no code.
 type Feed[T any] interface {
 	Put(key string, v T, rev uint64)
 	Delete(key string, rev uint64)

@@ -1,7 +1,7 @@
 package watch
 
-// Notifier delivers events to a callback in order, on its own goroutine and without blocking the sender. A nil Notifier discards
-// all events.
+// Notifier delivers events to a callback in order, on its own goroutine and without blocking the sender. A nil Notifier
+// discards all events.
 type Notifier[T any] struct {
 	call    func(T)
 	queue   chan T

@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// Revision tracks the store revision that a part has reached and lets callers wait for one. The zero value has reached none.
-// It is safe for concurrent use.
+// Revision tracks the store revision that a part has reached and lets callers wait for one. The zero value has reached
+// none. It is safe for concurrent use.
 type Revision struct {
 	mu      sync.Mutex
 	rev     uint64
@@ -50,8 +50,8 @@ func (r *Revision) Get() (rev uint64, synced bool) {
 	return r.rev, r.synced
 }
 
-// Wait blocks until rev is reached and returns nil. It returns early with ctx's cause or the error passed to Close. Revision
-// 0 is reached by the first Set.
+// Wait blocks until rev is reached and returns nil. It returns early with ctx's cause or the error passed to Close.
+// Revision 0 is reached by the first Set.
 func (r *Revision) Wait(ctx context.Context, rev uint64) error {
 	for {
 		r.mu.Lock()

@@ -1,10 +1,10 @@
 // Package watch has the building blocks of the watch contract: [Set] for producers and [Revision] for consumers.
 // [Notifier] is for events that are not state, and go to a callback.
 //
-// A Set keeps all keys in one list, ordered by their last change. Each watcher has a cursor in the same list and has yet to
-// see the keys after it. A change moves its key to the end. The cost of a change is therefore independent of the number of
-// watchers, a slow watcher delays no one and sees the latest value of each key once, and a watch stores only its cursor. The
-// only extra memory is a tombstone for each deleted key that some watcher has not seen yet.
+// A Set keeps all keys in one list, ordered by their last change. Each watcher has a cursor in the same list and has
+// yet to see the keys after it. A change moves its key to the end. The cost of a change is therefore independent of the
+// number of watchers, a slow watcher delays no one and sees the latest value of each key once, and a watch stores only
+// its cursor. The only extra memory is a tombstone for each deleted key that some watcher has not seen yet.
 package watch
 
 import (
@@ -54,8 +54,8 @@ func (n *node[T]) insertBefore(at *node[T]) {
 	n.prev.next, n.next.prev = n, n
 }
 
-// Put sets the value of key. Watchers are notified even if the value is unchanged. rev is the store revision that the value
-// came from, or 0.
+// Put sets the value of key. Watchers are notified even if the value is unchanged. rev is the store revision that the
+// value came from, or 0.
 func (s *Set[T]) Put(key string, v T, rev uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -118,8 +118,8 @@ func (s *Set[T]) wakeWatchers() {
 	}
 }
 
-// Sync marks the set as a complete snapshot up to rev. Watchers get Synced after the first call, and Progress after each
-// later call that advances rev.
+// Sync marks the set as a complete snapshot up to rev. Watchers get Synced after the first call, and Progress after
+// each later call that advances rev.
 func (s *Set[T]) Sync(rev uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -258,12 +258,12 @@ func (w *watcher[T]) releaseTombstone(n *node[T]) {
 	}
 }
 
-// fillBatch reads the next changes into the batch. If there is nothing to send, it returns a channel that is closed at the
-// next change.
+// fillBatch reads the next changes into the batch. If there is nothing to send, it returns a channel that is closed at
+// the next change.
 //
 // Changes up to goal are read in batches, so that the lock is never held for long. Keys that change meanwhile move past
-// goal, and a busy writer could keep that up forever. This small remainder is therefore read all at once. At that moment the
-// watcher has seen the whole set, which is the only point at which Synced and Progress may be sent.
+// goal, and a busy writer could keep that up forever. This small remainder is therefore read all at once. At that
+// moment the watcher has seen the whole set, which is the only point at which Synced and Progress may be sent.
 func (w *watcher[T]) fillBatch() (wake <-chan struct{}, err error) {
 	s := w.set
 	s.mu.Lock()
@@ -321,7 +321,12 @@ func (w *watcher[T]) appendEvent(n *node[T]) {
 	}
 	switch {
 	case !n.deleted:
-		w.batch = append(w.batch, clusterparts.Event[T]{Op: clusterparts.Put, Key: n.key, Value: n.value, Revision: n.rev})
+		w.batch = append(w.batch, clusterparts.Event[T]{
+			Op:       clusterparts.Put,
+			Key:      n.key,
+			Value:    n.value,
+			Revision: n.rev,
+		})
 	case n.createdSeq <= w.seen: // otherwise it was created and deleted before this watcher saw it
 		w.batch = append(w.batch, clusterparts.Event[T]{Op: clusterparts.Delete, Key: n.key, Revision: n.rev})
 	}

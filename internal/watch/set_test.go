@@ -292,7 +292,8 @@ func TestAgainstMap(t *testing.T) {
 			}
 		}
 		if s.tombstones != 0 || s.watchers != 0 || s.Len() != len(s.keys) || len(s.keys) != len(want) {
-			t.Fatalf("seed %d: %d deleted keys kept, %d watchers, %d keys of %d", seed, s.tombstones, s.watchers, len(s.keys), len(want))
+			t.Fatalf("seed %d: %d deleted keys kept, %d watchers, %d keys of %d",
+				seed, s.tombstones, s.watchers, len(s.keys), len(want))
 		}
 	}
 }

@@ -24,14 +24,15 @@ type Feeder interface {
 	Fail(err error)
 }
 
-// Consuming is a part under test that follows sources. The part and its sources start empty. The function that creates it
-// closes its resources with t.Cleanup.
+// Consuming is a part under test that follows sources. The part and its sources start empty. The function that creates
+// it closes its resources with t.Cleanup.
 type Consuming struct {
 	Sources []Feeder
 	Follow  func(ctx context.Context) error        // follows the Watch of all sources
 	Has     func(source, i int) (n int, have bool) // whether the part has key i of a source, and with which n
-	Synced  func() bool                            // whether the part has a complete snapshot; nil: it does not report that
-	Bad     int                                    // Set(i, Bad) makes a value that the part refuses; 0: none
+	// Whether the part has a complete snapshot; nil: it does not report that.
+	Synced func() bool
+	Bad    int // Set(i, Bad) makes a value that the part refuses; 0: none
 }
 
 type expectedValues map[[2]int]int // source and thing to n

@@ -17,8 +17,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// Producing is a watched part under test, with the functions that change it. It starts empty. The function that creates it
-// closes its resources with t.Cleanup.
+// Producing is a watched part under test, with the functions that change it. It starts empty. The function that creates
+// it closes its resources with t.Cleanup.
 type Producing[T any] struct {
 	Watch clusterparts.Watch[T]
 	Key   func(i int) string // the watch's key of thing i, 0 to 19; nil: the function Key
@@ -83,7 +83,9 @@ func (m *model[T]) deleteValue(i int) {
 // awaitView waits until r's view is the model.
 func (m *model[T]) awaitView(r *reader[T]) {
 	r.t.Helper()
-	r.awaitCondition(fmt.Sprintf("%v", m.want), func(v *View[T], _ []clusterparts.Event[T]) bool { return v.Synced && m.matchesView(v) })
+	r.awaitCondition(fmt.Sprintf("%v", m.want), func(v *View[T], _ []clusterparts.Event[T]) bool {
+		return v.Synced && m.matchesView(v)
+	})
 }
 
 func (m *model[T]) matchesView(v *View[T]) bool {
@@ -251,7 +253,9 @@ func testRevisions[T any](t *testing.T, m *model[T]) {
 	m.deleteValue(0)
 	m.markSynced()
 	m.awaitView(r)
-	r.awaitCondition("the revision of the last change", func(v *View[T], _ []clusterparts.Event[T]) bool { return v.Revision >= v.newest })
+	r.awaitCondition("the revision of the last change", func(v *View[T], _ []clusterparts.Event[T]) bool {
+		return v.Revision >= v.newest
+	})
 	r.cancelWatch()
 	r.checkContract()
 }

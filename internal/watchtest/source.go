@@ -14,8 +14,8 @@ import (
 // Store counts the writes of all sources that share it.
 type Store struct{ rev atomic.Uint64 }
 
-// Source is a producer for tests that can be made to do anything that the watch contract permits. Its methods are safe for
-// concurrent use.
+// Source is a producer for tests that can be made to do anything that the watch contract permits. Its methods are safe
+// for concurrent use.
 type Source[T any] struct {
 	store *Store // nil: its events have no revisions
 	value func(i, n int) T

@@ -1,5 +1,5 @@
-// Package watchtest is the conformance suite for the watch contract and the Follow contract of clusterparts. Every producer
-// and every consumer of watches must pass it. Only tests import it.
+// Package watchtest is the conformance suite for the watch contract and the Follow contract of clusterparts. Every
+// producer and every consumer of watches must pass it. Only tests import it.
 package watchtest
 
 import (
@@ -168,7 +168,8 @@ func (r *reader[T]) awaitCondition(what string, cond func(v *View[T], events []c
 	for {
 		r.mu.Lock()
 		ok, changed := cond(r.view, r.events), r.changed
-		state := fmt.Sprintf("%d events, synced %v, revision %d, keys %v, errors %v", len(r.events), r.view.Synced, r.view.Revision, slices.Sorted(maps.Keys(r.view.Have)), r.errs)
+		state := fmt.Sprintf("%d events, synced %v, revision %d, keys %v, errors %v",
+			len(r.events), r.view.Synced, r.view.Revision, slices.Sorted(maps.Keys(r.view.Have)), r.errs)
 		r.mu.Unlock()
 		if ok {
 			return

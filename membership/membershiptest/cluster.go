@@ -19,8 +19,8 @@ const Patience = time.Minute
 
 const port = 7946
 
-// Cluster is a set of members, named n0, n1 and so on, each on its own simulated host. All methods are safe for concurrent
-// use. They fail the test if a named member does not exist or does not start.
+// Cluster is a set of members, named n0, n1 and so on, each on its own simulated host. All methods are safe for
+// concurrent use. They fail the test if a named member does not exist or does not start.
 type Cluster struct {
 	t         testing.TB
 	net       *memnet.Net
@@ -47,11 +47,12 @@ func (m *member) isRunning() bool { return m.instance != nil && m.instance.Err()
 // Option changes how a Cluster is made.
 type Option func(*Cluster)
 
-// Seed seeds the network's random loss and jitter. The members' own randomness, from math/rand, is not affected. Default 1.
+// Seed seeds the network's random loss and jitter. The members' own randomness, from math/rand, is not affected.
+// Default 1.
 func Seed(seed int64) Option { return func(c *Cluster) { c.seed = seed } }
 
-// Link sets the quality of the network. A packet takes latency plus up to jitter, and is lost with probability loss, 0 to 1;
-// stream data is delayed instead of lost. Defaults: 100 µs, 100 µs and 0.
+// Link sets the quality of the network. A packet takes latency plus up to jitter, and is lost with probability loss, 0
+// to 1; stream data is delayed instead of lost. Defaults: 100 µs, 100 µs and 0.
 func Link(latency, jitter time.Duration, loss float64) Option {
 	return func(c *Cluster) { c.link = memnet.Link{Latency: latency, Jitter: jitter, Loss: loss} }
 }
@@ -86,9 +87,9 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 	return c
 }
 
-// Add starts one more member, and returns without waiting for it to join. mod may be nil, and may change the name. If Seeds
-// and SeedsFunc are nil, each start uses all other members as seeds. With empty, non-nil Seeds the member starts its own
-// cluster.
+// Add starts one more member, and returns without waiting for it to join. mod may be nil, and may change the name. If
+// Seeds and SeedsFunc are nil, each start uses all other members as seeds. With empty, non-nil Seeds the member starts
+// its own cluster.
 func (c *Cluster) Add(mod func(*membership.Config)) *membership.Members {
 	c.t.Helper()
 	c.mu.Lock()
@@ -219,9 +220,9 @@ func (c *Cluster) describeViews() string {
 	return b.String()
 }
 
-// WaitConverged waits until all views are equal and complete. Each running, unpaused member must see every other such member
-// as alive, with its latest boot, address and attributes, and no further member as up. After Crash or Pause it therefore
-// waits until the failure is detected everywhere.
+// WaitConverged waits until all views are equal and complete. Each running, unpaused member must see every other such
+// member as alive, with its latest boot, address and attributes, and no further member as up. After Crash or Pause it
+// therefore waits until the failure is detected everywhere.
 //
 // It ignores partitions: it returns at once before a partition is detected, and times out afterwards.
 func (c *Cluster) WaitConverged() {
@@ -252,10 +253,12 @@ func (c *Cluster) Whole() {
 
 // sameMemberState compares two views of one member. Equal revisions imply equal attributes.
 func sameMemberState(a, b membership.Member) bool {
-	return a.Name == b.Name && a.Boot == b.Boot && a.Addr == b.Addr && a.State == b.State && a.Revision == b.Revision && a.Stale == b.Stale
+	return a.Name == b.Name && a.Boot == b.Boot && a.Addr == b.Addr && a.State == b.State && a.Revision == b.Revision &&
+		a.Stale == b.Stale
 }
 
-// Partition lets only members of the same group reach each other. Members that are in no group form a group of their own.
+// Partition lets only members of the same group reach each other. Members that are in no group form a group of their
+// own.
 func (c *Cluster) Partition(groups ...[]string) {
 	c.t.Helper()
 	hosts := make([][]string, len(groups))
@@ -267,8 +270,8 @@ func (c *Cluster) Partition(groups ...[]string) {
 	c.net.Partition(hosts...)
 }
 
-// Cut drops all traffic from one member to another, in that direction only. If there are further members, indirect probes
-// keep both alive.
+// Cut drops all traffic from one member to another, in that direction only. If there are further members, indirect
+// probes keep both alive.
 func (c *Cluster) Cut(from, to string) {
 	c.t.Helper()
 	c.net.Cut(c.mustFindMember(from).host.Name(), c.mustFindMember(to).host.Name())
@@ -340,8 +343,8 @@ func (c *Cluster) Crash(name string) {
 	}
 }
 
-// Restart opens a member again, under its name, at its address and with the Config that it had: to the others it is a new
-// Boot. One that is up crashes first.
+// Restart opens a member again, under its name, at its address and with the Config that it had: to the others it is a
+// new Boot. One that is up crashes first.
 func (c *Cluster) Restart(name string) *membership.Members {
 	c.t.Helper()
 	c.Crash(name)

@@ -87,7 +87,8 @@ func TestCluster(t *testing.T) {
 		},
 	} {
 		test := func(t *testing.T) {
-			c := membershiptest.New(t, 3, membershiptest.Seed(7), membershiptest.Link(time.Millisecond, time.Millisecond, 0.01),
+			c := membershiptest.New(t, 3, membershiptest.Seed(7),
+				membershiptest.Link(time.Millisecond, time.Millisecond, 0.01),
 				membershiptest.Configure(func(cfg *membership.Config) { cfg.ProbeInterval = 100 * time.Millisecond }))
 			f(t, c)
 			c.WaitConverged()

@@ -8,13 +8,14 @@ import (
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
 
-// Count is a number of packets and their bytes. For an accepted connection, only packets before the first reply are counted.
+// Count is a number of packets and their bytes. For an accepted connection, only packets before the first reply are
+// counted.
 type Count struct{ Packets, Bytes uint64 }
 
 func (c *Count) addTraffic(packets, bytes uint64) { c.Packets += packets; c.Bytes += bytes }
 
-// Counters holds the kernel's counters. Rules and NoRule count since the table was created, the others since the last change
-// of the firewall.
+// Counters holds the kernel's counters. Rules and NoRule count since the table was created, the others since the last
+// change of the firewall.
 type Counters struct {
 	Rules     []Count // packets that each rule decided, in the order of Firewall.Rules
 	Limited   Count   // dropped beyond Rule.Limit
@@ -39,8 +40,14 @@ func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 		for i := range table.Chains {
 			for _, r := range table.Chains[i].Rules {
 				name, _, _ := strings.Cut(r.ID, "-")
-				if c := map[string]*Count{ruleUntracked: &all.Untracked, ruleUnknown: &all.Nowhere, ruleNowhere: &all.Nowhere,
-					ruleSpoofed: &all.Spoofed, ruleLimited: &all.Limited, nft.RevokedRuleID: &all.Cut}[name]; c != nil {
+				if c := map[string]*Count{
+					ruleUntracked:     &all.Untracked,
+					ruleUnknown:       &all.Nowhere,
+					ruleNowhere:       &all.Nowhere,
+					ruleSpoofed:       &all.Spoofed,
+					ruleLimited:       &all.Limited,
+					nft.RevokedRuleID: &all.Cut,
+				}[name]; c != nil {
 					c.addTraffic(r.Packets, r.Bytes)
 				}
 			}

@@ -12,8 +12,8 @@ import (
 type Packet struct {
 	In, Out string     // input and output interface; empty if this machine is the sender (In) or the receiver (Out)
 	Src     netip.Addr // before the source is masqueraded
-	// Dst is the destination address. If another program translates it, give the address after translation. If a Forward
-	// rule applies, give the original address, which is local, and leave Out empty.
+	// Dst is the destination address. If another program translates it, give the address after translation. If a
+	// Forward rule applies, give the original address, which is local, and leave Out empty.
 	Dst      netip.Addr
 	Protocol clusterparts.Protocol // as in Port, in upper or lower case; default TCP
 	Port     uint16                // the destination port that the client asked for; only TCP, UDP and SCTP have one

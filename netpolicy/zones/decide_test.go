@@ -104,7 +104,8 @@ func covered(what []string, p Packet) bool {
 		if !isRange {
 			b = a
 		}
-		if w == "all" || w == "icmp" && proto == "ping" || name == proto && (!some || a <= int(p.Port) && int(p.Port) <= b) {
+		if w == "all" || w == "icmp" && proto == "ping" ||
+			name == proto && (!some || a <= int(p.Port) && int(p.Port) <= b) {
 			return true
 		}
 	}
@@ -128,7 +129,8 @@ func (t *referenceFirewall) decide(p Packet) string {
 		to = t.zone(p.Dst, p.Out)
 	} else {
 		for _, r := range t.rules {
-			if target, ok := strings.CutPrefix(r[len(r)-1], "to:"); ok && matches(r, 0, from) && covered(r[3:4], p) && strings.Contains(target, "[") == p.Dst.Is6() {
+			target, ok := strings.CutPrefix(r[len(r)-1], "to:")
+			if ok && matches(r, 0, from) && covered(r[3:4], p) && strings.Contains(target, "[") == p.Dst.Is6() {
 				_, ports, _ := strings.Cut(r[3], "/")
 				first, _, _ := strings.Cut(ports, "-")
 				asked, _ := strconv.Atoi(first)
@@ -251,13 +253,26 @@ func (p firewallGenerator) random(t testing.TB, r *rand.Rand) (*Firewall, string
 func TestAllowedMatchesReference(t *testing.T) {
 	all := firewallGenerator{
 		interfaces: []string{"wan", "dmz", "lan", "veth*"},
-		prefixes:   []string{"10.0.0.0/8", "10.1.0.0/16", "10.1.2.0/24", "10.1.2.3", "0.0.0.0/0", "255.255.255.0/24", "2001:db8::/32", "2001:db8:1::/48", "2001:db8:1::9", "fe80::/10"},
-		ports:      []string{"tcp/80", "tcp/22", "udp/53", "tcp/20-90", "tcp", "udp", "sctp/80", "ping", "icmp", "gre", "tcp/65535", "esp"},
-		forwards:   []string{"tcp/80 to:10.1.2.3:80", "tcp/22-85 to:10.1.2.3:1022", "udp/50-60 to:10.1.2.3:50", "tcp/80-90 to:[2001:db8:1::9]:65525", "tcp/22 to:10.9.9.9:22", "udp/53 to:192.0.2.1:53", "tcp/80 to:[2001:db8:1::9]:80"},
-		apps:       2,
+		prefixes: []string{
+			"10.0.0.0/8", "10.1.0.0/16", "10.1.2.0/24", "10.1.2.3", "0.0.0.0/0", "255.255.255.0/24", "2001:db8::/32",
+			"2001:db8:1::/48", "2001:db8:1::9", "fe80::/10",
+		},
+		ports: []string{
+			"tcp/80", "tcp/22", "udp/53", "tcp/20-90", "tcp", "udp", "sctp/80", "ping", "icmp", "gre",
+			"tcp/65535", "esp",
+		},
+		forwards: []string{
+			"tcp/80 to:10.1.2.3:80", "tcp/22-85 to:10.1.2.3:1022", "udp/50-60 to:10.1.2.3:50",
+			"tcp/80-90 to:[2001:db8:1::9]:65525", "tcp/22 to:10.9.9.9:22", "udp/53 to:192.0.2.1:53",
+			"tcp/80 to:[2001:db8:1::9]:80",
+		},
+		apps: 2,
 	}
 	interfaces := []string{"", "", "wan", "dmz", "lan", "veth1", "wan", "dmz", "lan", "other"}
-	addrs := []string{"10.1.2.3", "10.1.2.4", "10.1.9.9", "10.200.0.1", "192.0.2.1", "255.255.255.255", "2001:db8:1::9", "2001:db8::1", "fe80::1", "::"}
+	addrs := []string{
+		"10.1.2.3", "10.1.2.4", "10.1.9.9", "10.200.0.1", "192.0.2.1", "255.255.255.255", "2001:db8:1::9",
+		"2001:db8::1", "fe80::1", "::",
+	}
 	protocols := []clusterparts.Protocol{"TCP", "TCP", "TCP", "TCP", "UDP", "SCTP", Ping, ICMP, "GRE", "ESP"}
 	seen := map[string]int{}
 	for seed := range scale.Seeds(t, 500) {
@@ -265,11 +280,22 @@ func TestAllowedMatchesReference(t *testing.T) {
 		fw, text := all.random(t, r)
 		var pods []clusterparts.Pod
 		for i := range r.IntN(4) {
-			pods = append(pods, clusterparts.Pod{Namespace: "n", Name: fmt.Sprint(i), Addrs: []netip.Addr{netip.MustParseAddr(pick(r, addrs))}, Labels: clusterparts.Labels{"app": fmt.Sprint(r.IntN(3))}})
+			pods = append(pods, clusterparts.Pod{
+				Namespace: "n",
+				Name:      fmt.Sprint(i),
+				Addrs:     []netip.Addr{netip.MustParseAddr(pick(r, addrs))},
+				Labels:    clusterparts.Labels{"app": fmt.Sprint(r.IntN(3))},
+			})
 		}
 		fw, naive := fw.With(pods...), newReferenceFirewall(text, pods)
 		for range 400 {
-			p := Packet{In: pick(r, interfaces), Out: pick(r, interfaces), Src: netip.MustParseAddr(pick(r, addrs)), Dst: netip.MustParseAddr(pick(r, addrs)), Protocol: protocols[r.IntN(len(protocols))]}
+			p := Packet{
+				In:       pick(r, interfaces),
+				Out:      pick(r, interfaces),
+				Src:      netip.MustParseAddr(pick(r, addrs)),
+				Dst:      netip.MustParseAddr(pick(r, addrs)),
+				Protocol: protocols[r.IntN(len(protocols))],
+			}
 			if (Port{Protocol: p.Protocol}).hasPorts() {
 				p.Port = []uint16{22, 53, 80, 80, 80, 90, 91, 65535}[r.IntN(8)]
 			}
@@ -284,11 +310,15 @@ func TestAllowedMatchesReference(t *testing.T) {
 				got += fmt.Sprint(" to ", d.Target.Port())
 			}
 			if want := naive.decide(p); got != want {
-				t.Fatalf("seed %d: %+v: %v, and read plainly: %s\n%s%v\n%s", seed, p, d, want, fw.Explain(p), pods, text)
+				t.Fatalf("seed %d: %+v: %v, and read plainly: %s\n%s%v\n%s",
+					seed, p, d, want, fw.Explain(p), pods, text)
 			}
 		}
 	}
-	for _, want := range []string{"accept rule", "accept masquerade rule", "drop rule", "reject rule", "drop no rule", "reject no rule", "drop spoofed", "drop nowhere", "accept own", "forward accept", "forward drop"} {
+	for _, want := range []string{
+		"accept rule", "accept masquerade rule", "drop rule", "reject rule", "drop no rule", "reject no rule",
+		"drop spoofed", "drop nowhere", "accept own", "forward accept", "forward drop",
+	} {
 		if scale.Factor() >= 1 && seen[want] < 10 {
 			t.Errorf("%s came %d times: the firewalls are too much alike: %v", want, seen[want], seen)
 		}

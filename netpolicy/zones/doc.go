@@ -26,8 +26,8 @@
 //
 // # Try it, then put it in force
 //
-// [Firewall.Allowed] returns the decision for a connection and the rule that made it; [Firewall.Explain] describes it in
-// words:
+// [Firewall.Allowed] returns the decision for a connection and the rule that made it; [Firewall.Explain] describes it
+// in words:
 //
 //	d := fw.Allowed(zones.Packet{In: "eth0", Out: "lan", Src: client, Dst: server, Port: 22})
 //	fmt.Println(d) // external > internal: drop: no rule
@@ -39,8 +39,8 @@
 //	err = e.Apply(ctx, fw)
 //
 // The log and Stats.HostWarnings name what the host lacks: room in conntrack; if a rule accepts connections through the
-// machine, forwarding, and no other table that drops them; if a zone selects pods, bridge-nf-call-iptables. The settings of
-// IPv6 are checked if the firewall names an IPv6 address.
+// machine, forwarding, and no other table that drops them; if a zone selects pods, bridge-nf-call-iptables. The
+// settings of IPv6 are checked if the firewall names an IPv6 address.
 //
 // The rules stay when the program ends, unless Config.OnClose says otherwise. A ruleset that was saved with "nft list
 // ruleset" and loaded at boot is in force until the program runs again. Before you try this over SSH, add a rule that
@@ -49,8 +49,8 @@
 //
 // # Which zone
 //
-// Every packet has one source zone and one destination zone. This machine is in the zone host, whatever address it uses.
-// Any other source or destination has
+// Every packet has one source zone and one destination zone. This machine is in the zone host, whatever address it
+// uses. Any other source or destination has
 //
 //  1. the zone of the pod that has the address, if a zone selects it (of several the first);
 //  2. else the zone of the longest prefix that the address is in;
@@ -64,15 +64,15 @@
 //
 // # What rules see
 //
-// Rules apply to the first packet of a connection, and the first matching rule decides. Replies, related ICMP errors and
-// IPv6 neighbour discovery always pass. If no rule matches, the packet is rejected if its source zone is at least as
-// trusted as its destination zone, and dropped silently otherwise. Replies to multicast requests, as in DHCPv6 (udp/546),
-// are not recognised as replies and need a rule to host. Traffic within a zone that is routed through this machine needs
-// a rule too. This machine can always reach itself.
+// Rules apply to the first packet of a connection, and the first matching rule decides. Replies, related ICMP errors
+// and IPv6 neighbour discovery always pass. If no rule matches, the packet is rejected if its source zone is at least
+// as trusted as its destination zone, and dropped silently otherwise. Replies to multicast requests, as in DHCPv6
+// (udp/546), are not recognised as replies and need a rule to host. Traffic within a zone that is routed through this
+// machine needs a rule too. This machine can always reach itself.
 //
-// Rules match the destination address after translation, and the port before it. So a port that a forward rule or another
-// program publishes stays closed until a rule accepts it. These rules send external connections to this machine's port
-// 8443 to port 443 of a server:
+// Rules match the destination address after translation, and the port before it. So a port that a forward rule or
+// another program publishes stays closed until a rule accepts it. These rules send external connections to this
+// machine's port 8443 to port 443 of a server:
 //
 //	external   perimeter  forward     tcp/8443 to:10.2.0.5:443
 //	external   perimeter  accept      tcp/8443

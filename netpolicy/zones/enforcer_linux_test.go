@@ -36,7 +36,12 @@ func TestEnforcerFollows(t *testing.T) {
 		}
 		t.Cleanup(func() { e.Close() })
 		pods := watchtest.NewSource(&watchtest.Store{}, func(i, n int) clusterparts.Pod {
-			p := clusterparts.Pod{Namespace: "n", Name: watchtest.Key(i), Labels: clusterparts.Labels{"n": strconv.Itoa(n)}, Addrs: []netip.Addr{netip.AddrFrom4([4]byte{10, 0, 0, byte(i)})}}
+			p := clusterparts.Pod{
+				Namespace: "n",
+				Name:      watchtest.Key(i),
+				Labels:    clusterparts.Labels{"n": strconv.Itoa(n)},
+				Addrs:     []netip.Addr{netip.AddrFrom4([4]byte{10, 0, 0, byte(i)})},
+			}
 			if n < 0 {
 				p.Addrs = []netip.Addr{{}}
 			}
@@ -102,7 +107,9 @@ func TestKernelRepairs(t *testing.T) {
 			t.Fatal("no ports")
 		}
 	}
-	if err := other.Apply(t.Context(), &nft.Delta{Table: nft.ZonesTable, Elements: []nft.ElementDelta{{Set: ports, Del: ports.Elements}}}, nil); err != nil {
+	err = other.Apply(t.Context(),
+		&nft.Delta{Table: nft.ZonesTable, Elements: []nft.ElementDelta{{Set: ports, Del: ports.Elements}}}, nil)
+	if err != nil {
 		t.Fatal(err)
 	}
 	for end := time.Now().Add(answerTimeout); e.Stats().Repairs == 0; time.Sleep(10 * time.Millisecond) {
@@ -120,8 +127,8 @@ func TestKernelRepairs(t *testing.T) {
 	}
 }
 
-// A firewall survives when its process is killed, and the next process adopts it. Throughout, forbidden traffic is blocked
-// and allowed traffic passes.
+// A firewall survives when its process is killed, and the next process adopts it. Throughout, forbidden traffic is
+// blocked and allowed traffic passes.
 func TestKernelKilled(t *testing.T) {
 	if ns := os.Getenv("ZONES_CHILD"); ns != "" {
 		e, err := Open(Config{NetNS: ns, OnClose: Remove})
@@ -169,7 +176,9 @@ func TestKernelKilled(t *testing.T) {
 	flood := func(i int, to string, port uint16, want Action, timeout time.Duration) {
 		wg.Go(func() {
 			for ; ctx.Err() == nil; tries[i].Add(1) {
-				if _, got := s.probeFlow("world", clusterparts.TCP, netip.AddrPortFrom(s.addrs[to][tries[i].Load()%2], port), timeout); got != want {
+				_, got := s.probeFlow("world", clusterparts.TCP,
+					netip.AddrPortFrom(s.addrs[to][tries[i].Load()%2], port), timeout)
+				if got != want {
 					t.Errorf("try %d of %s: %s", tries[i].Load(), to, got)
 					return
 				}
@@ -247,7 +256,8 @@ func TestKernelLimitAndLog(t *testing.T) {
 	log, err := conntrack.OpenLog(conntrack.LogConfig{NetNS: s.hosts["a"].Path(), Group: nft.LogGroup})
 	s.must(err)
 	defer log.Close()
-	e := s.enforce("a", parseWithRules(t, strings.Replace(tableA, "tcp/80 tcp/8080 ping", "ping", 1), "external perimeter accept tcp/80 limit:2/s log", "external internal reject all log"))
+	e := s.enforce("a", parseWithRules(t, strings.Replace(tableA, "tcp/80 tcp/8080 ping", "ping", 1),
+		"external perimeter accept tcp/80 limit:2/s log", "external internal reject all log"))
 	s.expectFlow("world", clusterparts.TCP, "web", 80, Accept, "world") // two of them
 	var wg sync.WaitGroup
 	for range 20 {
@@ -277,8 +287,8 @@ func TestKernelLimitAndLog(t *testing.T) {
 	}
 }
 
-// While rules, zones and pods keep changing, each first packet sees either the old or the new firewall: traffic that both
-// allow always passes, and traffic that both forbid never does.
+// While rules, zones and pods keep changing, each first packet sees either the old or the new firewall: traffic that
+// both allow always passes, and traffic that both forbid never does.
 func TestKernelSwaps(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -359,7 +369,8 @@ func TestKernelPods(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	e := s.enforce("a", nil)
-	z := parseWithRules(t, strings.Replace(tableA, "branch ", "shop 70 within:perimeter pods:app=shop\nbranch ", 1), "shop internal accept tcp/80")
+	z := parseWithRules(t, strings.Replace(tableA, "branch ", "shop 70 within:perimeter pods:app=shop\nbranch ", 1),
+		"shop internal accept tcp/80")
 	web := s.addrs["web"]
 	pod := clusterparts.Pod{Namespace: "n", Name: "web", Addrs: web[:], Labels: clusterparts.Labels{"app": "shop"}}
 	applied := make(chan error)
@@ -391,7 +402,8 @@ func TestKernelPods(t *testing.T) {
 	}
 	s.must(e.DeletePod("n/other"))
 	s.expectFlow("world", clusterparts.TCP, "web", 80, Accept, "world")
-	if err := e.SetPod(clusterparts.Pod{Name: "x", Addrs: make([]netip.Addr, 1)}); !errors.As(err, new(*clusterparts.FieldError)) {
+	err := e.SetPod(clusterparts.Pod{Name: "x", Addrs: make([]netip.Addr, 1)})
+	if !errors.As(err, new(*clusterparts.FieldError)) {
 		t.Errorf("a pod with an address that is none: %v", err)
 	}
 }
@@ -413,7 +425,8 @@ func TestKernelAdopts(t *testing.T) {
 			t.Errorf("cancelled: %v", err)
 		}
 	}
-	s.must(e.SetPod(clusterparts.Pod{Name: "x", Addrs: []netip.Addr{netip.MustParseAddr("10.2.0.77")}})) // applies the desired state
+	// Applies the desired state.
+	s.must(e.SetPod(clusterparts.Pod{Name: "x", Addrs: []netip.Addr{netip.MustParseAddr("10.2.0.77")}}))
 	before, err := e.Counters(t.Context())
 	s.must(err)
 	s.must(e.Close())
@@ -452,8 +465,8 @@ func TestKernelAdopts(t *testing.T) {
 	}
 }
 
-// Each change of the firewall loads a new generation, also the first one of a process that adopts a table. TestKernelSwaps
-// shows why, but it finds a change in place only if a packet happens to hit it.
+// Each change of the firewall loads a new generation, also the first one of a process that adopts a table.
+// TestKernelSwaps shows why, but it finds a change in place only if a packet happens to hit it.
 func TestKernelChangeLoadsGeneration(t *testing.T) {
 	leak.Check(t)
 	ns := nstest.New(t).Host("a").Path()

@@ -31,7 +31,9 @@ func Example() {
 		fmt.Println(err)
 		return
 	}
-	world, bastion, inside := netip.MustParseAddr("203.0.113.7"), netip.MustParseAddr("10.2.0.9"), netip.MustParseAddr("10.1.0.7")
+	world := netip.MustParseAddr("203.0.113.7")
+	bastion := netip.MustParseAddr("10.2.0.9")
+	inside := netip.MustParseAddr("10.1.0.7")
 	for _, p := range []zones.Packet{
 		{In: "eth0", Out: "lan", Src: world, Dst: inside, Port: 22},
 		{In: "eth0", Out: "dmz", Src: world, Dst: bastion, Port: 22},
@@ -56,8 +58,19 @@ func ExampleFirewall_Explain() {
 		fmt.Println(err)
 		return
 	}
-	fmt.Print(fw.Explain(zones.Packet{In: "eth0", Src: netip.MustParseAddr("203.0.113.7"), Dst: netip.MustParseAddr("198.51.100.1"), Port: 8443}))
-	fmt.Print(fw.Explain(zones.Packet{In: "lan", Out: "dmz", Src: netip.MustParseAddr("10.1.0.7"), Dst: netip.MustParseAddr("10.2.0.9"), Protocol: zones.Ping}))
+	fmt.Print(fw.Explain(zones.Packet{
+		In:   "eth0",
+		Src:  netip.MustParseAddr("203.0.113.7"),
+		Dst:  netip.MustParseAddr("198.51.100.1"),
+		Port: 8443,
+	}))
+	fmt.Print(fw.Explain(zones.Packet{
+		In:       "lan",
+		Out:      "dmz",
+		Src:      netip.MustParseAddr("10.1.0.7"),
+		Dst:      netip.MustParseAddr("10.2.0.9"),
+		Protocol: zones.Ping,
+	}))
 	// Output:
 	// tcp/8443 from 203.0.113.7 (eth0) to 198.51.100.1 (this machine): accept
 	//   forwarded to 10.2.0.5:443

@@ -30,8 +30,8 @@ type pairClass struct {
 	defaultAction Action
 }
 
-// New returns a firewall. Rules are evaluated in order; the order of zones matters only for Zone.Pods. The error joins a
-// *clusterparts.FieldError for each invalid field. If two zones claim the same member, the error names both.
+// New returns a firewall. Rules are evaluated in order; the order of zones matters only for Zone.Pods. The error joins
+// a *clusterparts.FieldError for each invalid field. If two zones claim the same member, the error names both.
 func New(zones []Zone, rules []Rule) (*Firewall, error) {
 	m := definition{zones, rules}
 	if err := m.validate().Err(); err != nil {
@@ -77,8 +77,8 @@ func (fw *Firewall) Rules() []Rule { return fw.def.canonicalCopy().Rules }
 // MarshalJSON writes the zones and the rules, as in {"zones": [{"name": …}], "rules": [{"from": …}]}.
 func (fw *Firewall) MarshalJSON() ([]byte, error) { return json.Marshal(fw.def) }
 
-// UnmarshalJSON reads what MarshalJSON writes. It is strict: unknown, misspelt and duplicate fields are errors. Like New, it
-// reports all errors at once.
+// UnmarshalJSON reads what MarshalJSON writes. It is strict: unknown, misspelt and duplicate fields are errors. Like
+// New, it reports all errors at once.
 func (fw *Firewall) UnmarshalJSON(data []byte) error {
 	var m definition
 	f := &validation.FieldErrors{Object: firewallObject, Faults: manifest.Decode(data, &m)}

@@ -105,12 +105,18 @@ func TestTextRoundTrip(t *testing.T) {
 	if err := json.Unmarshal(data, &read); err != nil {
 		t.Fatalf("%v: %s", err, data)
 	}
-	for how, got := range map[string]*Firewall{"parsed loosely": mustParse(t, loose), "made in Go": again, "read from JSON": &read} {
+	for how, got := range map[string]*Firewall{
+		"parsed loosely": mustParse(t, loose),
+		"made in Go":     again,
+		"read from JSON": &read,
+	} {
 		if !reflect.DeepEqual(got, fw) {
 			t.Errorf("%s:\n%s", how, got)
 		}
 	}
-	a, err := New([]Zone{{Name: "a", Interfaces: []string{"a"}, Within: []string{}}}, []Rule{{From: "a", To: Host, Action: Accept, Ports: []Port{{First: 80, Last: 80}}}})
+	a, err := New([]Zone{{Name: "a", Interfaces: []string{"a"}, Within: []string{}}}, []Rule{
+		{From: "a", To: Host, Action: Accept, Ports: []Port{{First: 80, Last: 80}}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -169,7 +175,8 @@ func TestParseErrors(t *testing.T) {
 		{head + "b a forward tcp/8000-8099 to:10.0.0.1:80\nb a forward tcp/8099-8100 to:10.0.0.2:80", "line 7: what: tcp/8099-8100 from b goes to 10.0.0.2:80, and tcp/8000-8099 from b to 10.0.0.1:80"},
 	} {
 		_, err := Parse(c.text)
-		if err == nil || !strings.HasPrefix(err.Error(), c.want) || !strings.HasSuffix(c.want, ": ") && err.Error() != c.want {
+		if err == nil || !strings.HasPrefix(err.Error(), c.want) ||
+			!strings.HasSuffix(c.want, ": ") && err.Error() != c.want {
 			t.Errorf("%q:\n%v\nnot\n%s", c.text, err, c.want)
 		}
 		if !errors.As(err, new(*clusterparts.FieldError)) {
@@ -187,7 +194,9 @@ func TestParseErrors(t *testing.T) {
 
 // New and JSON name the field.
 func TestFieldErrors(t *testing.T) {
-	_, err := New([]Zone{{Name: "a", Prefixes: []netip.Prefix{{}, netip.MustParsePrefix("::ffff:10.0.0.0/104")}, Within: []string{"a"}}},
+	_, err := New([]Zone{
+		{Name: "a", Prefixes: []netip.Prefix{{}, netip.MustParsePrefix("::ffff:10.0.0.0/104")}, Within: []string{"a"}},
+	},
 		[]Rule{{From: "a", To: Host, Action: Accept, Ports: []Port{{}, {Protocol: "X"}}}})
 	const want = `zones.Firewall: Zones[0].Prefixes[0]: not an address with a prefix length, such as 10.0.0.0/8 or 2001:db8::/64
 zones.Firewall: Zones[0].Prefixes[1]: ::ffff:10.0.0.0/104 is an IPv4-mapped IPv6 prefix
@@ -215,7 +224,12 @@ zones.Firewall: Rules[0].Ports[1]: "X" is not a supported protocol`
 // A firewall's plan is deterministic. It grows only by elements, one chain per zone and one per limit.
 func TestPlan(t *testing.T) {
 	const file = "testdata/plan.golden"
-	p := mustParse(t, sample).With(clusterparts.Pod{Namespace: "n", Name: "till", Labels: clusterparts.Labels{"app": "till"}, Addrs: []netip.Addr{netip.MustParseAddr("10.2.0.7")}}).Compile("")
+	p := mustParse(t, sample).With(clusterparts.Pod{
+		Namespace: "n",
+		Name:      "till",
+		Labels:    clusterparts.Labels{"app": "till"},
+		Addrs:     []netip.Addr{netip.MustParseAddr("10.2.0.7")},
+	}).Compile("")
 	if err := p.table.Validate(); err != nil {
 		t.Fatal(err)
 	}

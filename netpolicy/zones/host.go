@@ -21,8 +21,8 @@ in    out   accept      all
 in    out   masquerade  all
 `
 
-// hostNeeds returns what the host must have for this firewall. One that only guards the host itself needs no forwarding. Rules
-// apply to both families, so IPv6 counts as in use only if the firewall names an IPv6 address.
+// hostNeeds returns what the host must have for this firewall. One that only guards the host itself needs no
+// forwarding. Rules apply to both families, so IPv6 counts as in use only if the firewall names an IPv6 address.
 func (m *definition) hostNeeds() nft.HostNeeds {
 	needs := nft.HostNeeds{Kernel: nft.KernelVersion{5, 7}, Ranges: true}
 	var families [len(nft.IPFamilies)]bool

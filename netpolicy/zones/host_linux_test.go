@@ -17,7 +17,8 @@ func TestOnlyAGatewayNeedsForwarding(t *testing.T) {
 	}
 	defer e.Close()
 	for to, want := range map[string]int{"host": 0, "wan": 1} {
-		fw, err := Parse("zone trust members\nwan 0 eth0\nlan 1 eth1\n\nfrom to action what\nlan " + to + " accept all\n")
+		fw, err := Parse("zone trust members\nwan 0 eth0\nlan 1 eth1\n\nfrom to action what\nlan " + to +
+			" accept all\n")
 		if err == nil {
 			err = e.Apply(t.Context(), fw)
 		}

@@ -12,12 +12,12 @@ import (
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
 
-// Plan is the nftables table for a firewall. It has a constant number of rules, plus a short chain for each zone and each
-// rate limit. Prefixes, pods, pairs of zones and firewall rules are set elements. A Plan is immutable.
+// Plan is the nftables table for a firewall. It has a constant number of rules, plus a short chain for each zone and
+// each rate limit. Prefixes, pods, pairs of zones and firewall rules are set elements. A Plan is immutable.
 //
 // The sets hold numbers for zones, classes (pairs of zones with the same rules) and outcomes (the effect of a rule in a
-// class). The numbers are hashes of what they stand for, so a restarted process computes the same table, and an unchanged
-// rule keeps its counter.
+// class). The numbers are hashes of what they stand for, so a restarted process computes the same table, and an
+// unchanged rule keeps its counter.
 type Plan struct {
 	table    nft.Plan
 	outcomes map[uint32]int // index of the rule, or none for a default action
@@ -84,9 +84,13 @@ func (m *definition) zoneNumbers() []uint32 {
 	return list
 }
 
-// Compile returns the plan, without touching the kernel. table names the nftables table; the default is clusterparts-zones.
+// Compile returns the plan, without touching the kernel. table names the nftables table; the default is
+// clusterparts-zones.
 func (fw *Firewall) Compile(table string) *Plan {
-	p := &Plan{nft.Plan{Table: cmp.Or(table, nft.ZonesTable), Chains: commonChains(), Sets: commonSets()}, map[uint32]int{}}
+	p := &Plan{
+		nft.Plan{Table: cmp.Or(table, nft.ZonesTable), Chains: commonChains(), Sets: commonSets()},
+		map[uint32]int{},
+	}
 	add := func(set string, e nft.Element) {
 		s := p.table.Set(set)
 		s.Elements = append(s.Elements, e)
@@ -102,7 +106,11 @@ func (fw *Firewall) Compile(table string) *Plan {
 				to = fw.prefixes[i][k+1].from.Prev()
 			}
 			if from.zone != none {
-				add(setPrefixes+f.Suffix, nft.Element{Key: string(nft.Bytes(nil).Addr(from.from)), End: string(nft.Bytes(nil).Addr(to)), Data: nft.U32(number[from.zone])})
+				add(setPrefixes+f.Suffix, nft.Element{
+					Key:  string(nft.Bytes(nil).Addr(from.from)),
+					End:  string(nft.Bytes(nil).Addr(to)),
+					Data: nft.U32(number[from.zone]),
+				})
 			}
 		}
 	}
@@ -141,8 +149,10 @@ func (fw *Firewall) Compile(table string) *Plan {
 				continue
 			}
 			for _, i := range fw.def.Zones[via].Interfaces {
-				add(setForwarded, interfaceElement(nft.Bytes(nil).BigEndian(number[from]), i, nft.Element{Verdict: nft.Goto(chain.Name)}))
-				add(setReceived, interfaceElement(nft.Bytes(nil).BigEndian(number[from]), i, nft.Element{Data: nft.U32(classOf(row[0]))}))
+				add(setForwarded, interfaceElement(nft.Bytes(nil).BigEndian(number[from]), i,
+					nft.Element{Verdict: nft.Goto(chain.Name)}))
+				add(setReceived, interfaceElement(nft.Bytes(nil).BigEndian(number[from]), i,
+					nft.Element{Data: nft.U32(classOf(row[0]))}))
 			}
 		}
 	}
@@ -190,7 +200,8 @@ func podElement(a netip.Addr, zone uint32) nft.Element {
 	return nft.Element{Key: string(nft.Bytes(nil).Addr(a)), Data: nft.U32(zone)}
 }
 
-// interfaceElement sets the key of e to key followed by an interface name, or by the range of names that a pattern matches.
+// interfaceElement sets the key of e to key followed by an interface name, or by the range of names that a pattern
+// matches.
 func interfaceElement(key nft.Bytes, name string, e nft.Element) nft.Element {
 	stem, open := strings.CutSuffix(name, "*")
 	e.Key = string(key.IfName(stem))
@@ -310,8 +321,17 @@ func commonSets() []nft.Set {
 	for _, f := range nft.IPFamilies {
 		sets = append(sets, podSet(f),
 			nft.Set{Name: setPrefixes + f.Suffix, Key: []nft.Type{f.AddrType}, Data: number, Interval: true},
-			nft.Set{Name: setForward + f.Suffix, Key: numbered(nft.TypeProto, nft.TypePort), Data: []nft.Type{f.AddrType}, Interval: true},
-			nft.Set{Name: setShifted + f.Suffix, Key: numbered(nft.TypeProto, nft.TypePort), Data: []nft.Type{f.AddrType, nft.TypePort}})
+			nft.Set{
+				Name:     setForward + f.Suffix,
+				Key:      numbered(nft.TypeProto, nft.TypePort),
+				Data:     []nft.Type{f.AddrType},
+				Interval: true,
+			},
+			nft.Set{
+				Name: setShifted + f.Suffix,
+				Key:  numbered(nft.TypeProto, nft.TypePort),
+				Data: []nft.Type{f.AddrType, nft.TypePort},
+			})
 	}
 	return sets
 }

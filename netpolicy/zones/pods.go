@@ -43,7 +43,8 @@ func (r *podIndex) indexPod(p clusterparts.Pod) {
 		}
 	}
 	for _, a := range addrs {
-		if _, taken := r.owners[a]; !taken || !slices.Contains(had, a) { // a late update of the previous owner does not take it back
+		if _, taken := r.owners[a]; !taken || !slices.Contains(had, a) {
+			// A late update of the previous owner does not take it back.
 			r.owners[a] = key
 		}
 	}

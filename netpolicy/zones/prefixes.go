@@ -18,9 +18,11 @@ type zonePrefix struct {
 	zone   int
 }
 
-// segmentPrefixes flattens one family's prefixes into segments, so that each address has the zone of its longest prefix.
+// segmentPrefixes flattens one family's prefixes into segments, so that each address has the zone of its longest
+// prefix.
 func segmentPrefixes(claims []zonePrefix) []addrSegment {
-	sorting.Func(claims, func(a, b zonePrefix) int { return a.prefix.Compare(b.prefix) }) // a prefix comes after those that contain it
+	// A prefix comes after those that contain it.
+	sorting.Func(claims, func(a, b zonePrefix) int { return a.prefix.Compare(b.prefix) })
 	var segments []addrSegment
 	var open []zonePrefix // a stack of nested prefixes
 	put := func(from netip.Addr) {

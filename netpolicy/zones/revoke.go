@@ -9,8 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
 
-// revokeIfPending ends the flows that the current firewall forbids, if the table has changed since the last call. The caller
-// holds the owner's lock.
+// revokeIfPending ends the flows that the current firewall forbids, if the table has changed since the last call. The
+// caller holds the owner's lock.
 func (e *Enforcer) revokeIfPending(ctx context.Context) error {
 	if !e.revokePending || e.owner.Conntrack == nil {
 		return nil
@@ -36,12 +36,14 @@ func (e *Enforcer) markForbiddenFlows(ctx context.Context) (marked uint64, err e
 		return 0, err
 	}
 	fw := e.fw.withPodIndex(e.pods)
-	return e.owner.Conntrack.MarkRevoked(ctx, flows, nft.MarkZonesRevoked, func(f conntrack.Flow) bool { return fw.forbidsFlow(f, to) })
+	return e.owner.Conntrack.MarkRevoked(ctx, flows, nft.MarkZonesRevoked, func(f conntrack.Flow) bool {
+		return fw.forbidsFlow(f, to)
+	})
 }
 
 // forbidsFlow reports whether the rules forbid an established flow. Like its first packet, it is evaluated with the
-// translated destination address (the source of replies) and the original port. Conntrack does not record interfaces, so the
-// current routes to both ends supply them.
+// translated destination address (the source of replies) and the original port. Conntrack does not record interfaces,
+// so the current routes to both ends supply them.
 func (fw *Firewall) forbidsFlow(f conntrack.Flow, to func(netip.Addr) route) bool {
 	src, dst := f.Orig.Src.Addr(), f.Reply.Src.Addr()
 	there, back := to(dst), to(src)

@@ -62,9 +62,9 @@ func probeConns(conns map[string]net.Conn, udpTimeout time.Duration) map[string]
 	return all
 }
 
-// Flows that new rules forbid continue by default. With Cut, both ends of a TCP flow get a reset, and UDP is dropped until
-// the rules allow it again. The flows go through, to and from the gateway, with and without translation, and with zones that
-// are known by address or only by interface.
+// Flows that new rules forbid continue by default. With Cut, both ends of a TCP flow get a reset, and UDP is dropped
+// until the rules allow it again. The flows go through, to and from the gateway, with and without translation, and with
+// zones that are known by address or only by interface.
 func TestKernelCut(t *testing.T) {
 	t.Parallel()
 	for _, cut := range []bool{false, true} {
@@ -88,14 +88,16 @@ func TestKernelCut(t *testing.T) {
 							if f.port == 8080 && network == "udp" {
 								continue // tableA does not forward that
 							}
-							conns[fmt.Sprint(f, " ", network, " IPv", 4+2*v)] = s.dialEcho(f.from, network, f.to, v, f.port)
+							conns[fmt.Sprint(f, " ", network, " IPv", 4+2*v)] = s.dialEcho(f.from, network, f.to, v,
+								f.port)
 						}
 					}
 				}
 				return conns
 			}
 			kept := open(flow{"inside", "world", 80}, flow{"a", "web", 80}, flow{"world", "a", 8080})
-			gone := open(flow{"world", "bastion", 80}, flow{"web", "inside", 80}, flow{"inside", "a", 80}, flow{"a", "world", 80}, flow{"world", "a", 22})
+			gone := open(flow{"world", "bastion", 80}, flow{"web", "inside", 80}, flow{"inside", "a", 80},
+				flow{"a", "world", 80}, flow{"world", "a", 22})
 			l, err := s.hosts["web"].Listen(t.Context(), "tcp", "10.2.0.5:7000")
 			s.must(err)
 			defer l.Close()
@@ -111,7 +113,8 @@ func TestKernelCut(t *testing.T) {
 				}
 			}
 
-			few := strings.NewReplacer("host       any ", "host       perimeter ", "tcp/80 tcp/8080 ping", "tcp/8080").Replace(tableA)
+			few := strings.NewReplacer("host       any ", "host       perimeter ", "tcp/80 tcp/8080 ping",
+				"tcp/8080").Replace(tableA)
 			s.must(e.Apply(t.Context(), mustParse(t, few)))
 			for name, err := range probeConns(kept, answerTimeout) {
 				if err != nil {
@@ -134,7 +137,8 @@ func TestKernelCut(t *testing.T) {
 				for _, c := range []net.Conn{near, far} {
 					_, _ = c.Write([]byte("x"))
 					_ = c.SetReadDeadline(time.Now().Add(answerTimeout))
-					if _, err := c.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, io.EOF) {
+					_, err := c.Read(make([]byte, 1))
+					if err == nil || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, io.EOF) {
 						t.Errorf("%v: %v, want a reset", c.LocalAddr(), err)
 					}
 				}
@@ -163,8 +167,12 @@ func TestKernelCutPod(t *testing.T) {
 	pod := clusterparts.Pod{Namespace: "n", Name: "web", Addrs: web[:], Labels: clusterparts.Labels{"app": "shop"}}
 	s.must(e.SetPod(pod))
 	s.must(e.Sync(1))
-	s.must(e.Apply(t.Context(), parseWithRules(t, strings.Replace(tableA, "branch ", "shop 70 within:perimeter pods:app=shop\nbranch ", 1), "shop internal accept tcp/80")))
-	conns := map[string]net.Conn{"IPv4": s.dialEcho("web", "tcp", "inside", 0, 80), "IPv6": s.dialEcho("web", "tcp", "inside", 1, 80)}
+	s.must(e.Apply(t.Context(), parseWithRules(t, strings.Replace(tableA, "branch ",
+		"shop 70 within:perimeter pods:app=shop\nbranch ", 1), "shop internal accept tcp/80")))
+	conns := map[string]net.Conn{
+		"IPv4": s.dialEcho("web", "tcp", "inside", 0, 80),
+		"IPv6": s.dialEcho("web", "tcp", "inside", 1, 80),
+	}
 	for name, err := range probeConns(conns, answerTimeout) {
 		if err != nil {
 			t.Errorf("%s: %v", name, err)

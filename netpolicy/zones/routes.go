@@ -23,8 +23,8 @@ type route struct {
 	known bool   // false: there is no route
 }
 
-// cachedRouteLookup returns a lookup function for one pass over the flows, to find their interfaces: conntrack does not record
-// them. The first lookup of an address takes some 15 µs.
+// cachedRouteLookup returns a lookup function for one pass over the flows, to find their interfaces: conntrack does not
+// record them. The first lookup of an address takes some 15 µs.
 func cachedRouteLookup(c *rtnetlink.Conn) (func(netip.Addr) route, error) {
 	links, _, err := c.Links()
 	if err != nil {

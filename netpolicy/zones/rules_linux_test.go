@@ -17,13 +17,22 @@ import (
 )
 
 // expected returns the combined verdict of the models of all gateways on the path, and the source that the server sees.
-func (s *site) expected(z map[string]*Firewall, from, to string, v int, proto clusterparts.Protocol, port uint16) (string, Action, string) {
+func (s *site) expected(
+	z map[string]*Firewall, from, to string, v int, proto clusterparts.Protocol, port uint16,
+) (string, Action, string) {
 	src, why := s.addrs[from][v], ""
 	for _, h := range s.gatewaysBetween(from, to) {
 		if z[h.gateway] == nil {
 			continue
 		}
-		d := z[h.gateway].Allowed(Packet{In: h.in, Out: h.out, Src: src, Dst: s.addrs[to][v], Protocol: proto, Port: port})
+		d := z[h.gateway].Allowed(Packet{
+			In:       h.in,
+			Out:      h.out,
+			Src:      src,
+			Dst:      s.addrs[to][v],
+			Protocol: proto,
+			Port:     port,
+		})
 		why += fmt.Sprintf("; %s: %v", h.gateway, d)
 		if d.Action == Reject && (proto == Ping || proto == clusterparts.UDP && h.in == "") {
 			return "", Drop, why // neither a ping nor a local UDP sender sees the rejection
@@ -105,7 +114,8 @@ func (s *site) compareAllFlows(z map[string]*Firewall) map[Action]int {
 							defer func() { <-slots }()
 							saw, got := s.probeFlow(from, proto, netip.AddrPortFrom(s.addrs[to][v], port), timeout)
 							if got != want || got == Accept && proto != Ping && networkOf(from) != "" && saw != src {
-								s.t.Errorf("%s > %s %v %s %d: the kernel says %s (seen as %q), not %s (%s)%s", from, to, s.addrs[to][v], proto, port, got, saw, want, src, why)
+								s.t.Errorf("%s > %s %v %s %d: the kernel says %s (seen as %q), not %s (%s)%s",
+									from, to, s.addrs[to][v], proto, port, got, saw, want, src, why)
 							}
 						})
 					}
@@ -135,14 +145,17 @@ func TestKernelRandom(t *testing.T) {
 		for _, h := range []string{"bastion", "inside", "far"} {
 			p.prefixes = append(p.prefixes, s.addrs[h][v].String())
 		}
-		p.forwards = append(p.forwards, "tcp/20-30 to:"+netip.AddrPortFrom(s.addrs["web"][v], 20).String(), "udp/70-90 to:"+netip.AddrPortFrom(s.addrs["inside"][v], 12).String(),
-			"tcp/80 to:"+netip.AddrPortFrom(s.addrs["web"][v], 22).String(), "udp/80 to:"+netip.AddrPortFrom(s.addrs["inside"][v], 80).String())
+		p.forwards = append(p.forwards, "tcp/20-30 to:"+netip.AddrPortFrom(s.addrs["web"][v], 20).String(),
+			"udp/70-90 to:"+netip.AddrPortFrom(s.addrs["inside"][v], 12).String(),
+			"tcp/80 to:"+netip.AddrPortFrom(s.addrs["web"][v], 22).String(),
+			"udp/80 to:"+netip.AddrPortFrom(s.addrs["inside"][v], 80).String())
 	}
 	count := map[Action]int{}
 	for seed := range scale.Seeds(t, 6) {
 		r := rand.New(rand.NewPCG(10, seed))
 		fw, text := p.random(t, r)
-		for slices.ContainsFunc(fw.def.Rules, func(r Rule) bool { // only routes can tell that To is another interface's zone
+		for slices.ContainsFunc(fw.def.Rules, func(r Rule) bool {
+			// Only routes can tell that To is another interface's zone.
 			a := r.Target.Addr()
 			return r.Action == Forward && fw.def.zoneName(fw.zoneOfEnd(a, s.towards("a", a))) != r.To
 		}) {
@@ -151,7 +164,12 @@ func TestKernelRandom(t *testing.T) {
 		var pods []clusterparts.Pod
 		for _, name := range []string{"web", "inside", "world"} {
 			addrs := s.addrs[name]
-			pod := clusterparts.Pod{Namespace: "n", Name: name, Addrs: addrs[:], Labels: clusterparts.Labels{"app": fmt.Sprint(r.IntN(4))}}
+			pod := clusterparts.Pod{
+				Namespace: "n",
+				Name:      name,
+				Addrs:     addrs[:],
+				Labels:    clusterparts.Labels{"app": fmt.Sprint(r.IntN(4))},
+			}
 			pods = append(pods, pod)
 			if r.IntN(2) == 0 { // before or after the zones
 				s.must(e.SetPod(pod))
@@ -185,7 +203,8 @@ func (s *site) expectFlow(from string, proto clusterparts.Protocol, to string, p
 		}
 		saw, got := s.probeFlow(from, proto, netip.AddrPortFrom(s.addrs[to][v], port), timeout)
 		if got != want || as != "" && saw != s.addrs[as][v].String() {
-			s.t.Errorf("%s > %s %s %d by IPv%d: %s as %q, not %s as %s", from, to, proto, port, 4+2*v, got, saw, want, as)
+			s.t.Errorf("%s > %s %s %d by IPv%d: %s as %q, not %s as %s",
+				from, to, proto, port, 4+2*v, got, saw, want, as)
 		}
 	}
 }
@@ -194,7 +213,8 @@ func parseWithRules(t testing.TB, table string, lines ...string) *Firewall {
 	return mustParse(t, table+strings.Join(lines, "\n"))
 }
 
-// A forward applies only to its source zone and allows nothing by itself. Nor does a port that another program publishes.
+// A forward applies only to its source zone and allows nothing by itself. Nor does a port that another program
+// publishes.
 func TestKernelForward(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -230,7 +250,10 @@ func TestKernelForwardRange(t *testing.T) {
 	for _, c := range []struct {
 		port uint16
 		tcp  Action
-	}{{8000, Accept}, {8050, Accept}, {8099, Accept}, {8001, Reject}, {8100, Accept}, {8101, Accept}, {8200, Accept}, {8150, Reject}} {
+	}{
+		{8000, Accept}, {8050, Accept}, {8099, Accept}, {8001, Reject}, {8100, Accept}, {8101, Accept}, {8200, Accept},
+		{8150, Reject},
+	} {
 		s.expectFlow("world", clusterparts.TCP, "a", c.port, c.tcp, "")
 	}
 	s.expectFlow("world", clusterparts.UDP, "a", 8099, Accept, "world")
@@ -247,20 +270,27 @@ func (s *site) publish(on string, hook nft.Hook, port uint16, to string, toPort 
 	for v, f := range nft.IPFamilies {
 		at := nft.R4
 		rules = append(rules, nft.Rule{ID: "publish" + f.Suffix, Exprs: slices.Concat(f.Match(), []nft.Expr{
-			nft.LoadMeta(nft.L4Proto, nft.R0), nft.Compare(nft.Eq, nft.R0, "\x06"), nft.DstPort(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U16(port)),
-			nft.LoadData(at, string(nft.Bytes(nil).Addr(s.addrs[to][v]))), nft.LoadData(at+f.Words, nft.U16(toPort)),
+			nft.LoadMeta(nft.L4Proto, nft.R0),
+			nft.Compare(nft.Eq, nft.R0, "\x06"),
+			nft.DstPort(nft.R0),
+			nft.Compare(nft.Eq, nft.R0, nft.U16(port)),
+			nft.LoadData(at, string(nft.Bytes(nil).Addr(s.addrs[to][v]))),
+			nft.LoadData(at+f.Words, nft.U16(toPort)),
 			f.DNAT(at, at+f.Words),
 		})})
 	}
 	other, err := nft.Open(nft.Config{NetNS: s.hosts[on].Path(), Table: "other"})
 	s.must(err)
 	s.t.Cleanup(func() { other.Close() })
-	_, err = other.Sync(s.t.Context(), &nft.Plan{Table: "other", Chains: []nft.Chain{{Name: "publish", Type: nft.Nat, Hook: hook, Priority: nft.PriorityDNAT, Rules: rules}}})
+	_, err = other.Sync(s.t.Context(), &nft.Plan{
+		Table:  "other",
+		Chains: []nft.Chain{{Name: "publish", Type: nft.Nat, Hook: hook, Priority: nft.PriorityDNAT, Rules: rules}},
+	})
 	s.must(err)
 }
 
-// Locally sent packets get the zone of their final destination, even if another program translates them after routing and
-// zones are defined only by interfaces.
+// Locally sent packets get the zone of their final destination, even if another program translates them after routing
+// and zones are defined only by interfaces.
 func TestKernelHostTranslated(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -273,7 +303,8 @@ from      to        action  what
 	e := s.enforce("a", parseWithRules(t, table, "host external accept all"))
 	s.publish("a", nft.Output, 2222, "inside", 22)
 	s.expectFlow("a", clusterparts.TCP, "world", 2222, Drop, "")
-	s.must(e.Apply(t.Context(), parseWithRules(t, table, "host internal accept tcp/2222 log", "host external accept tcp/80")))
+	s.must(e.Apply(t.Context(), parseWithRules(t, table, "host internal accept tcp/2222 log",
+		"host external accept tcp/80")))
 	s.expectFlow("a", clusterparts.TCP, "world", 2222, Accept, "")
 	s.expectFlow("a", clusterparts.TCP, "world", 80, Accept, "")
 	s.expectFlow("a", clusterparts.TCP, "world", 22, Reject, "")
@@ -290,7 +321,8 @@ func TestKernelSpoofed(t *testing.T) {
 	s.must(s.hosts["world"].Sysctl("net.ipv4.conf.all.rp_filter", "0"))
 	send := func(from, to string) {
 		s.must(s.hosts["world"].Do(func() error {
-			c, err := net.DialUDP("udp", net.UDPAddrFromAddrPort(netip.MustParseAddrPort(from)), net.UDPAddrFromAddrPort(netip.MustParseAddrPort(to)))
+			c, err := net.DialUDP("udp", net.UDPAddrFromAddrPort(netip.MustParseAddrPort(from)),
+				net.UDPAddrFromAddrPort(netip.MustParseAddrPort(to)))
 			if err != nil {
 				return err
 			}
@@ -311,7 +343,8 @@ func TestKernelSpoofed(t *testing.T) {
 			}
 		}()
 	}
-	s.must(e.Apply(t.Context(), parseWithRules(t, tableA, "internal perimeter accept udp/99", "external perimeter accept udp/99")))
+	s.must(e.Apply(t.Context(), parseWithRules(t, tableA, "internal perimeter accept udp/99",
+		"external perimeter accept udp/99")))
 	send("10.1.0.66:1", "10.2.0.5:99")
 	send("[fd00:1::66]:1", "[fd00:2::5]:99")
 	send("10.9.9.9:1", "10.2.0.5:99") // in no prefix: of the zone that has the interface
@@ -319,7 +352,8 @@ func TestKernelSpoofed(t *testing.T) {
 		t.Errorf("%s came through", from)
 	}
 	c, err := e.Counters(t.Context())
-	for end := time.Now().Add(answerTimeout); err == nil && c.Spoofed.Packets < 2 && time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(answerTimeout); err == nil && c.Spoofed.Packets < 2 &&
+		time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 		c, err = e.Counters(t.Context()) // the IPv6 packet may still wait for neighbour discovery
 	}
 	if c.Spoofed.Packets != 2 || err != nil || c.Rules[len(c.Rules)-1].Packets != 1 {
@@ -332,20 +366,29 @@ func TestKernelSpoofed(t *testing.T) {
 func TestKernelListing(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	table := strings.NewReplacer("branch     80", "shop 70 within:perimeter pods:app=shop\nbranch 80", "lan ", "la* ").Replace(tableA)
-	fw := parseWithRules(t, table, "external host accept tcp/22 limit:9/s log", "shop internal accept tcp/80", "external perimeter accept udp/8000-8001",
-		"external perimeter forward udp/8000-8001 to:10.2.0.5:8000", "external perimeter forward udp/8000-8001 to:[fd00:2::5]:9000")
+	table := strings.NewReplacer("branch     80", "shop 70 within:perimeter pods:app=shop\nbranch 80", "lan ",
+		"la* ").Replace(tableA)
+	fw := parseWithRules(t, table, "external host accept tcp/22 limit:9/s log", "shop internal accept tcp/80",
+		"external perimeter accept udp/8000-8001",
+		"external perimeter forward udp/8000-8001 to:10.2.0.5:8000",
+		"external perimeter forward udp/8000-8001 to:[fd00:2::5]:9000")
 	s.serve("web", 8001, 9001)
 	e := s.enforce("a", nil)
 	bastion := s.addrs["bastion"]
-	pod := clusterparts.Pod{Namespace: "n", Name: "bastion", Addrs: bastion[:], Labels: clusterparts.Labels{"app": "shop"}}
+	pod := clusterparts.Pod{
+		Namespace: "n",
+		Name:      "bastion",
+		Addrs:     bastion[:],
+		Labels:    clusterparts.Labels{"app": "shop"},
+	}
 	s.must(e.SetPod(pod))
 	s.must(e.Sync(1))
 	s.must(e.Apply(t.Context(), fw))
 	saved := s.hosts["a"].Ruleset()
 	s.hosts["a"].Nft("flush ruleset\n" + saved)
 	s.flushConntrack("a")
-	if count := s.compareAllFlows(map[string]*Firewall{"a": fw.With(pod)}); count[Accept] < 20 || count[Drop] < 20 || count[Reject] < 20 {
+	count := s.compareAllFlows(map[string]*Firewall{"a": fw.With(pod)})
+	if count[Accept] < 20 || count[Drop] < 20 || count[Reject] < 20 {
 		t.Errorf("too few of a kind: %v", count)
 	}
 	s.expectFlow("world", clusterparts.TCP, "a", 8080, Accept, "world")

@@ -75,7 +75,10 @@ func newSite(t testing.TB) *site {
 			s.hosts[name].SetSysctl("net.ipv6.conf.default.accept_dad", "0")
 			n.Link(cable, s.hosts[name], fmt.Sprintf("%s%d/24", w.v4, i), fmt.Sprintf("%s%d/64", w.v6, i))
 			if _, has := s.addrs[name]; !has {
-				s.addrs[name] = [2]netip.Addr{netip.MustParseAddr(fmt.Sprint(w.v4, i)), netip.MustParseAddr(fmt.Sprint(w.v6, i))}
+				s.addrs[name] = [2]netip.Addr{
+					netip.MustParseAddr(fmt.Sprint(w.v4, i)),
+					netip.MustParseAddr(fmt.Sprint(w.v6, i)),
+				}
 			}
 		}
 		for name, i := range w.gateways {
@@ -90,7 +93,8 @@ func newSite(t testing.TB) *site {
 		}
 	}
 	for _, r := range []struct{ host, net, via string }{
-		{"a", "3", "2"}, {"b", "1", "1"}, {"b", "2", "1"}, {"world", "1", "1"}, {"world", "2", "1"}, {"world", "3", "2"},
+		{"a", "3", "2"}, {"b", "1", "1"}, {"b", "2", "1"}, {"world", "1", "1"}, {"world", "2", "1"},
+		{"world", "3", "2"},
 	} {
 		s.hosts[r.host].Route("10."+r.net+".0.0/24", "198.51.100."+r.via)
 		s.hosts[r.host].Route("fd00:"+r.net+"::/64", "2001:db8::"+r.via)
@@ -124,7 +128,8 @@ func (s *site) serve(name string, ports ...uint16) {
 					return
 				}
 				_, _ = c.Write([]byte(hostOf(c.RemoteAddr())))
-				wg.Go(func() { // until the client closes or the test ends: a client that was cut off cannot signal a close
+				wg.Go(func() {
+					// Until the client closes or the test ends: a client that was cut off cannot signal a close.
 					defer c.Close()
 					defer context.AfterFunc(s.t.Context(), func() { c.Close() })()
 					var buf [64]byte
@@ -155,9 +160,11 @@ func hostOf(a net.Addr) string {
 	return at.Addr().Unmap().String()
 }
 
-// probeFlow makes a connection, and returns the source that the server sees and the outcome. Reject is distinguished from
-// Drop for TCP and UDP. A ping reports no source.
-func (s *site) probeFlow(from string, proto clusterparts.Protocol, to netip.AddrPort, timeout time.Duration) (string, Action) {
+// probeFlow makes a connection, and returns the source that the server sees and the outcome. Reject is distinguished
+// from Drop for TCP and UDP. A ping reports no source.
+func (s *site) probeFlow(
+	from string, proto clusterparts.Protocol, to netip.AddrPort, timeout time.Duration,
+) (string, Action) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	if proto == Ping {
@@ -245,7 +252,8 @@ var pings struct {
 	id uint16
 }
 
-// flushConntrack empties a gateway's connection table: a flow from the same port as one that was let through before would pass.
+// flushConntrack empties a gateway's connection table: a flow from the same port as one that was let through before
+// would pass.
 func (s *site) flushConntrack(gateway string) {
 	s.t.Helper()
 	c, err := conntrack.Open(conntrack.Config{NetNS: s.hosts[gateway].Path()})

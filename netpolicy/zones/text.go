@@ -101,7 +101,8 @@ func (r *Rule) tableColumns() []string {
 //	external   perimeter  forward     tcp/9000-9099 to:10.2.0.5:9000
 //
 // Columns are separated by white space, and '#' starts a comment. pods: must be the last member of a zone, because its
-// selector may contain spaces. The error joins a *clusterparts.FieldError for each invalid field, with the line as its Object.
+// selector may contain spaces. The error joins a *clusterparts.FieldError for each invalid field, with the line as its
+// Object.
 func Parse(text string) (*Firewall, error) {
 	p := parser{lineOf: map[string]int{}, malformed: map[int]bool{}}
 	n := 0
@@ -154,10 +155,11 @@ type lineFault struct {
 }
 
 type parser struct {
-	def       definition
-	parseRow  func(line int, words []string, rest string) // parses a row of the current table; nil before the first header
-	lineOf    map[string]int                              // "Zones[2]" to its line
-	malformed map[int]bool                                // lines with a syntax error
+	def definition
+	// Parses a row of the current table; nil before the first header.
+	parseRow  func(line int, words []string, rest string)
+	lineOf    map[string]int // "Zones[2]" to its line
+	malformed map[int]bool   // lines with a syntax error
 	faults    []lineFault
 }
 

@@ -27,19 +27,19 @@ type Zone struct {
 	Interfaces []string `json:"interfaces,omitempty"`
 	// Prefixes are networks and single addresses. An address is in the zone of its longest matching prefix.
 	Prefixes []netip.Prefix `json:"prefixes,omitempty"`
-	// Pods selects pods by their labels, and by their namespace as label kubernetes.io/metadata.name. A pod that several
-	// zones select is in the first of them.
+	// Pods selects pods by their labels, and by their namespace as label kubernetes.io/metadata.name. A pod that
+	// several zones select is in the first of them.
 	Pods *clusterparts.Selector `json:"pods,omitempty"`
 	// Within names other zones on whose interfaces packets from this zone may also arrive: a bastion is within the
 	// perimeter.
 	Within []string `json:"within,omitempty"`
 }
 
-// Rule decides on new connections from one zone to another. Later packets of an accepted connection, including replies and
-// ICMP errors, always pass.
+// Rule decides on new connections from one zone to another. Later packets of an accepted connection, including replies
+// and ICMP errors, always pass.
 //
-// The first matching Accept, Drop or Reject rule decides. Masquerade and Forward only translate addresses: the connection
-// also needs an Accept rule.
+// The first matching Accept, Drop or Reject rule decides. Masquerade and Forward only translate addresses: the
+// connection also needs an Accept rule.
 type Rule struct {
 	From   string `json:"from"` // a zone, Host or Any
 	To     string `json:"to"`
@@ -49,10 +49,11 @@ type Rule struct {
 	// Limit is the maximum of new connections per second, from all clients together. The excess is dropped. Default: no
 	// limit.
 	Limit uint32 `json:"limit,omitempty"`
-	// Log sends the first packet of each connection to nflog group 25456 (tcpdump -i nflog:25456), at most 1,000 a second.
+	// Log sends the first packet of each connection to nflog group 25456 (tcpdump -i nflog:25456), at most 1,000 a
+	// second.
 	Log bool `json:"log,omitempty"`
-	// Target is where Forward sends connections: an address in zone To, and a port. The first port of a range goes to this
-	// port, the second to the next one, and so on.
+	// Target is where Forward sends connections: an address in zone To, and a port. The first port of a range goes to
+	// this port, the second to the next one, and so on.
 	Target netip.AddrPort `json:"target,omitzero"`
 }
 
@@ -84,8 +85,8 @@ type Port struct {
 	First, Last uint16                // both 0: all ports; Last 0: First alone
 }
 
-// span is an inclusive range of 24-bit keys: the IP protocol, followed by the 16 bits that conntrack stores as destination
-// port. For ICMP these are type and code; for other protocols without ports they are irrelevant.
+// span is an inclusive range of 24-bit keys: the IP protocol, followed by the 16 bits that conntrack stores as
+// destination port. For ICMP these are type and code; for other protocols without ports they are irrelevant.
 type span struct{ first, last uint32 }
 
 var allTraffic = span{0, 255<<16 | 0xffff}

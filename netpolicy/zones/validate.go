@@ -186,12 +186,14 @@ func (m *definition) checkForward(f *validation.FieldErrors, i int) {
 	}
 	for j := range m.Rules[:i] {
 		o := &m.Rules[j]
-		if o.Action != Forward || len(o.Ports) != 1 || o.Ports[0].invalidReason() != "" || o.Target.Addr().Is4() != a.Is4() ||
+		if o.Action != Forward || len(o.Ports) != 1 || o.Ports[0].invalidReason() != "" ||
+			o.Target.Addr().Is4() != a.Is4() ||
 			o.From != r.From && o.From != Any && r.From != Any {
 			continue
 		}
 		if other := o.keySpans()[0]; other.first <= mine.last && mine.first <= other.last {
-			f.Addf(at+"Ports", "%s from %s goes to %s, and %s from %s to %s", r.Ports[0], r.From, r.Target, o.Ports[0], o.From, o.Target)
+			f.Addf(at+"Ports", "%s from %s goes to %s, and %s from %s to %s",
+				r.Ports[0], r.From, r.Target, o.Ports[0], o.From, o.Target)
 		}
 	}
 }

@@ -31,14 +31,16 @@ func listSeries(families []*dto.MetricFamily) (lines []string) {
 			for _, l := range m.GetLabel() {
 				labels[l.GetName()] = l.GetValue()
 			}
-			lines = append(lines, fmt.Sprintln(f.GetName(), labels, f.GetType(), m.GetGauge().GetValue()+m.GetCounter().GetValue(), f.GetHelp()))
+			lines = append(lines, fmt.Sprintln(f.GetName(), labels, f.GetType(),
+				m.GetGauge().GetValue()+m.GetCounter().GetValue(), f.GetHelp()))
 		}
 	}
 	slices.Sort(lines)
 	return lines
 }
 
-// compareMetrics checks that the node's own encoder and prom agree, and returns the series. Nothing else may run meanwhile.
+// compareMetrics checks that the node's own encoder and prom agree, and returns the series. Nothing else may run
+// meanwhile.
 func compareMetrics(t *testing.T, n *cluster.Node) string {
 	t.Helper()
 	synctest.Wait()
@@ -67,13 +69,19 @@ func compareMetrics(t *testing.T, n *cluster.Node) string {
 
 func TestHandlerServesWhatPromCollects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, err := cluster.Local(t.Context(), cluster.LocalConfig{Nodes: 4, InMemory: true, Configure: func(c *cluster.Config) {
-			if c.Name == "n4" {
-				c.Tune = func(p *cluster.Parts) { p.Store = nil }
-			} else { // without listeners it needs no network
-				c.Tune = func(p *cluster.Parts) { p.Proxy = &proxy.Config{Mode: proxy.Userspace, Network: c.Network} }
-			}
-		}})
+		c, err := cluster.Local(t.Context(), cluster.LocalConfig{
+			Nodes:    4,
+			InMemory: true,
+			Configure: func(c *cluster.Config) {
+				if c.Name == "n4" {
+					c.Tune = func(p *cluster.Parts) { p.Store = nil }
+				} else { // without listeners it needs no network
+					c.Tune = func(p *cluster.Parts) {
+						p.Proxy = &proxy.Config{Mode: proxy.Userspace, Network: c.Network}
+					}
+				}
+			},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -83,7 +91,9 @@ func TestHandlerServesWhatPromCollects(t *testing.T) {
 
 		leader := c.Node(c.Node("n1").Leader())
 		series := compareMetrics(t, leader)
-		for _, part := range []string{"store", "members", "scheduler", "endpoints", "dialer", "proxy", "zone", "dns", "policy"} {
+		for _, part := range []string{
+			"store", "members", "scheduler", "endpoints", "dialer", "proxy", "zone", "dns", "policy",
+		} {
 			if !strings.Contains(series, "\ncluster_"+part+"_") {
 				t.Errorf("no series of %s in\n%s", part, series)
 			}
@@ -101,7 +111,11 @@ func TestHandlerServesWhatPromCollects(t *testing.T) {
 
 // The Enforcer needs a kernel, so this test sets its Stats itself.
 func TestClusterMetricsFollowConventions(t *testing.T) {
-	stats := cluster.Stats{Waiting: "free text", Nodes: map[cluster.NodeState]int{cluster.Up: 1}, Enforcer: &netpolicy.Stats{HostWarnings: "free text"}}
+	stats := cluster.Stats{
+		Waiting:  "free text",
+		Nodes:    map[cluster.NodeState]int{cluster.Up: 1},
+		Enforcer: &netpolicy.Stats{HostWarnings: "free text"},
+	}
 	for field, value := range reflect.ValueOf(&stats).Elem().Fields() {
 		if field.Type.Kind() == reflect.Pointer && value.IsNil() {
 			value.Set(reflect.New(field.Type.Elem()))
@@ -114,7 +128,8 @@ func TestClusterMetricsFollowConventions(t *testing.T) {
 		t.Errorf("%v: %v", err, problems)
 	}
 	families, _ := registry.Gather()
-	if series := strings.Join(listSeries(families), ""); strings.Contains(series, "free text") || !strings.Contains(series, "cluster_enforcer_commits_total") {
+	series := strings.Join(listSeries(families), "")
+	if strings.Contains(series, "free text") || !strings.Contains(series, "cluster_enforcer_commits_total") {
 		t.Errorf("the series are\n%s", series)
 	}
 }

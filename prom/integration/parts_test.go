@@ -24,7 +24,9 @@ import (
 func zero[S any]() (s S) { return s }
 
 func forwarder() dns.ForwardStats {
-	return dns.ForwardStats{Upstreams: map[netip.AddrPort]dns.UpstreamStats{netip.MustParseAddrPort("10.0.0.53:53"): {Asked: 7}}}
+	return dns.ForwardStats{
+		Upstreams: map[netip.AddrPort]dns.UpstreamStats{netip.MustParseAddrPort("10.0.0.53:53"): {Asked: 7}},
+	}
 }
 
 // The Stats of all parts can be collected together.

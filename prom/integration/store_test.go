@@ -49,7 +49,9 @@ func Example_store() {
 	}
 	defer resp.Body.Close()
 	for lines := bufio.NewScanner(resp.Body); lines.Scan(); {
-		for _, m := range []string{"raftstore_keys ", "raftstore_leading ", "raftstore_revision ", "raftstore_refused_certificates_total "} {
+		for _, m := range []string{
+			"raftstore_keys ", "raftstore_leading ", "raftstore_revision ", "raftstore_refused_certificates_total ",
+		} {
 			if strings.HasPrefix(lines.Text(), m) {
 				fmt.Println(lines.Text())
 			}

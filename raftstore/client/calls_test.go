@@ -32,7 +32,9 @@ type calls interface {
 	Txn(context.Context, raftstore.Txn) (raftstore.TxnResult, error)
 	Compact(context.Context, raftstore.Revision) error
 	Hash(context.Context, raftstore.Revision) (uint64, raftstore.Revision, error)
-	History(context.Context, raftstore.Range, raftstore.Revision, ...raftstore.WatchOption) iter.Seq2[raftstore.Batch, error]
+	History(
+		context.Context, raftstore.Range, raftstore.Revision, ...raftstore.WatchOption,
+	) iter.Seq2[raftstore.Batch, error]
 	GrantLease(context.Context, raftstore.LeaseID, time.Duration) (raftstore.LeaseInfo, error)
 	KeepAlive(context.Context, raftstore.LeaseID) (raftstore.LeaseInfo, error)
 	Revoke(context.Context, raftstore.LeaseID) error
@@ -65,7 +67,12 @@ func (r randomCalls) keys() raftstore.Range {
 }
 
 func (r randomCalls) query() raftstore.Query {
-	q := raftstore.Query{Range: r.keys(), By: raftstore.SortBy(r.IntN(5)), Order: raftstore.Order(r.IntN(3)), CountOnly: r.sometimes()}
+	q := raftstore.Query{
+		Range:     r.keys(),
+		By:        raftstore.SortBy(r.IntN(5)),
+		Order:     raftstore.Order(r.IntN(3)),
+		CountOnly: r.sometimes(),
+	}
 	*oneOf(r, &q.MinMod, &q.MaxMod, &q.MinCreate, &q.MaxCreate, new(uint64)) = r.revision()
 	return q
 }
@@ -89,7 +96,13 @@ func (r randomCalls) txn(depth int) (t raftstore.Txn) {
 		op := oneOf(r,
 			raftstore.Op{Kind: raftstore.GetKey, Key: r.key(), At: oneOf(r, 0, r.revision())},
 			raftstore.Op{Kind: raftstore.GetKey, Query: new(r.query())},
-			raftstore.Op{Kind: raftstore.PutKey, Key: r.key(), Value: r.value(), Prev: r.sometimes(), KeepLease: r.sometimes()},
+			raftstore.Op{
+				Kind:      raftstore.PutKey,
+				Key:       r.key(),
+				Value:     r.value(),
+				Prev:      r.sometimes(),
+				KeepLease: r.sometimes(),
+			},
 			raftstore.Op{Kind: raftstore.PutKey, Key: r.key(), Keep: true, Lease: r.lease()},
 			raftstore.Op{Kind: raftstore.DeleteKey, Range: new(r.keys()), Prev: true})
 		if depth < 2 && r.sometimes() {
@@ -104,8 +117,12 @@ func (r randomCalls) txn(depth int) (t raftstore.Txn) {
 // nextCall returns a call, whose results end with its error.
 func (r randomCalls) nextCall(ctx context.Context) func(calls) []any {
 	key, value, keys, lease, rev, q, txn := r.key(), r.value(), r.keys(), r.lease(), r.revision(), r.query(), r.txn(0)
-	read := oneOf(r, nil, nil, []raftstore.ReadOption{raftstore.Local()}, []raftstore.ReadOption{raftstore.AtRevision(rev)})
-	write := oneOf(r, nil, nil, nil, []raftstore.WriteOption{oneOf(r, raftstore.If(r.condition()), raftstore.IfAbsent(), raftstore.OnLease(lease))})
+	read := oneOf(r, nil, nil, []raftstore.ReadOption{raftstore.Local()}, []raftstore.ReadOption{
+		raftstore.AtRevision(rev),
+	})
+	write := oneOf(r, nil, nil, nil, []raftstore.WriteOption{
+		oneOf(r, raftstore.If(r.condition()), raftstore.IfAbsent(), raftstore.OnLease(lease)),
+	})
 	all := func(results ...any) []any { return results }
 	put := func(s calls) []any { return all(s.Put(ctx, key, value, write...)) }
 	return oneOf(r, put, put, put, put,
@@ -130,7 +147,8 @@ func (r randomCalls) nextCall(ctx context.Context) func(calls) []any {
 			return results
 		},
 		func(s calls) (results []any) {
-			for b, err := range s.History(ctx, raftstore.Range{KeysOnly: keys.KeysOnly}, min(rev, r.now), raftstore.Prev()) {
+			for b, err := range s.History(ctx, raftstore.Range{KeysOnly: keys.KeysOnly}, min(rev, r.now),
+				raftstore.Prev()) {
 				if len(b.Changes) > 0 || err != nil {
 					results = append(results, b, err)
 				}
@@ -156,7 +174,10 @@ func (r randomCalls) nextCall(ctx context.Context) func(calls) []any {
 // describeError has all that a caller can find out about an error.
 func describeError(err error) string {
 	text := err.Error()
-	for _, kind := range []error{raftstore.ErrNotFound, raftstore.ErrConflict, raftstore.ErrNoLease, raftstore.ErrLeaseTaken, raftstore.ErrFuture} {
+	for _, kind := range []error{
+		raftstore.ErrNotFound, raftstore.ErrConflict, raftstore.ErrNoLease, raftstore.ErrLeaseTaken,
+		raftstore.ErrFuture,
+	} {
 		text += fmt.Sprint(" ", errors.Is(err, kind))
 	}
 	notFound, _ := errors.AsType[*raftstore.NotFoundError](err)
@@ -197,11 +218,13 @@ func TestRepliesLargerThanTheWindow(t *testing.T) {
 		for i := range 3 {
 			must(c.Put(l.ctx, fmt.Sprint(i), value))
 		}
-		if page := must(c.Query(l.ctx, raftstore.Query{})); len(page.KVs) != 3 || !bytes.Equal(page.KVs[2].Value, value) {
+		page := must(c.Query(l.ctx, raftstore.Query{}))
+		if len(page.KVs) != 3 || !bytes.Equal(page.KVs[2].Value, value) {
 			l.Errorf("got %d keys", len(page.KVs))
 		}
 		var backup bytes.Buffer
-		if info := must(c.Backup(l.ctx, &backup)); info.Keys != 3 || must(raftstore.VerifyBackup(&backup)).Revision != info.Revision {
+		if info := must(c.Backup(l.ctx, &backup)); info.Keys != 3 ||
+			must(raftstore.VerifyBackup(&backup)).Revision != info.Revision {
 			l.Errorf("backup: %+v", info)
 		}
 		for _, size := range []int{1 << 20, 5 << 20} { // refused by the node, and by the client
@@ -220,7 +243,9 @@ func TestReplyThatIsNotReadIsNotBuilt(t *testing.T) {
 		l.Cut("n0", "app")
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		c.Txn(l.within(time.Second), raftstore.Txn{Then: slices.Repeat([]raftstore.Op{{Kind: raftstore.GetKey, Key: "k"}}, 1000)})
+		c.Txn(l.within(time.Second), raftstore.Txn{
+			Then: slices.Repeat([]raftstore.Op{{Kind: raftstore.GetKey, Key: "k"}}, 1000),
+		})
 		runtime.ReadMemStats(&after)
 		if after.TotalAlloc-before.TotalAlloc > 20<<20 {
 			l.Errorf("%d MiB were allocated", (after.TotalAlloc-before.TotalAlloc)>>20)
@@ -296,8 +321,15 @@ func TestMembersAreManagedThroughAnyNode(t *testing.T) {
 }
 
 func TestOpenNamesEachBadField(t *testing.T) {
-	_, err := client.Open(client.Config{Servers: []string{"a:1", "http://a:1"}, Cluster: strings.Repeat("c", 64), Timeout: 2, TLS: &tls.Config{}})
-	for _, path := range []string{"Servers[1]", "Cluster", "Timeout", "TLS: has no RootCAs", "TLS: has no certificate"} {
+	_, err := client.Open(client.Config{
+		Servers: []string{"a:1", "http://a:1"},
+		Cluster: strings.Repeat("c", 64),
+		Timeout: 2,
+		TLS:     &tls.Config{},
+	})
+	for _, path := range []string{
+		"Servers[1]", "Cluster", "Timeout", "TLS: has no RootCAs", "TLS: has no certificate",
+	} {
 		if !errors.As(err, new(*clusterparts.FieldError)) || !strings.Contains(err.Error(), "client.Config: "+path) {
 			t.Errorf("%s is not named in %v", path, err)
 		}

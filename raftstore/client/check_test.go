@@ -26,7 +26,13 @@ func TestCheckHoldsOnANodeThatLags(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		const addr = "10.77.0.2:7000" // of the second host
 		node := must(raftstore.OpenWith(raftstore.Config{
-			Name: "checked", Dir: "data", FS: disk.New(), Network: l.Network("checked"), Listen: addr, Join: []string{l.Addr("n0")}, Learner: true,
+			Name:    "checked",
+			Dir:     "data",
+			FS:      disk.New(),
+			Network: l.Network("checked"),
+			Listen:  addr,
+			Join:    []string{l.Addr("n0")},
+			Learner: true,
 		}, raftstore.OpenOptions{CheckClients: refuseWhileClosed}))
 		defer node.Close()
 		l.Cut("app", "n0")
@@ -58,7 +64,9 @@ func TestCheckHoldsOnANodeThatLags(t *testing.T) {
 			},
 		} {
 			closedAt := must(l.Any().Put(l.ctx, "closed", nil))
-			if err := call(); !errors.Is(err, raftstore.ErrDenied) || !strings.Contains(err.Error(), "we are closed") || l.Any().Revision() != closedAt {
+			err := call()
+			if !errors.Is(err, raftstore.ErrDenied) || !strings.Contains(err.Error(), "we are closed") ||
+				l.Any().Revision() != closedAt {
 				l.Errorf("%s: %v", name, err)
 			}
 			must(node.Delete(l.ctx, "closed"))

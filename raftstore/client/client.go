@@ -16,37 +16,40 @@ import (
 
 // Config configures a client. Servers is required.
 type Config struct {
-	// Servers lists the host:port addresses of any nodes of the cluster: their raftstore.Config.Advertise. The client learns
-	// the others from them, and comes back to these whenever it looks for a server.
+	// Servers lists the host:port addresses of any nodes of the cluster: their raftstore.Config.Advertise. The client
+	// learns the others from them, and comes back to these whenever it looks for a server.
 	Servers []string
-	// OnlyServers keeps the client from using the addresses that it learns, for example behind a load balancer or a tunnel.
+	// OnlyServers keeps the client from using the addresses that it learns, for example behind a load balancer or a
+	// tunnel.
 	OnlyServers bool
-	// Cluster is the raftstore.Config.Cluster that a server must have. Default: any. Either way the client keeps to the cluster that
-	// it has met first.
+	// Cluster is the raftstore.Config.Cluster that a server must have. Default: any. Either way the client keeps to the
+	// cluster that it has met first.
 	Cluster string
 
 	// TLS is required if the nodes have it. It needs RootCAs and a certificate for clients, whose names select the
-	// raftstore.Permissions. A node's certificate must have that node's name, or ServerName if it is set; addresses are not
-	// checked. [raftstore.LoadTLS] makes a configuration that follows its files. Default: plain TCP.
+	// raftstore.Permissions. A node's certificate must have that node's name, or ServerName if it is set; addresses are
+	// not checked. [raftstore.LoadTLS] makes a configuration that follows its files. Default: plain TCP.
 	TLS *tls.Config
 	// Network is where the client dials. Default: the operating system's.
 	Network clusterparts.Network
 
-	// Timeout is how long a server may be silent, or without a leader, before the client moves to one that is not. It also
-	// limits a dial. Keep it below half of the shortest TTL of a lease or lock. 50 ms to 1 min, default 2 s.
+	// Timeout is how long a server may be silent, or without a leader, before the client moves to one that is not. It
+	// also limits a dial. Keep it below half of the shortest TTL of a lease or lock. 50 ms to 1 min, default 2 s.
 	Timeout time.Duration
 
 	// Logger gets a line when the client loses its server or changes it. Default: no logging.
 	Logger *slog.Logger
 }
 
-// Client is a connection to a cluster. Its calls are those of [raftstore.Remote]. All methods are safe for concurrent use.
+// Client is a connection to a cluster. Its calls are those of [raftstore.Remote]. All methods are safe for concurrent
+// use.
 type Client struct {
 	*raftstore.Remote
 	servers *serverPicker
 }
 
-// Open returns at once, and connects in the background; calls wait for that. Its errors are joined *clusterparts.FieldErrors.
+// Open returns at once, and connects in the background; calls wait for that. Its errors are joined
+// *clusterparts.FieldErrors.
 func Open(cfg Config) (*Client, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
@@ -86,8 +89,8 @@ func (c *Config) setDefaults() error {
 	return faults.Err()
 }
 
-// Close ends all calls with clusterparts.ErrClosed, and returns when the client's connections and goroutines have ended. Its
-// leases and locks are not revoked: they expire, unless they were released before. The error is always nil.
+// Close ends all calls with clusterparts.ErrClosed, and returns when the client's connections and goroutines have
+// ended. Its leases and locks are not revoked: they expire, unless they were released before. The error is always nil.
 func (c *Client) Close() error {
 	defer c.servers.stopPicking()
 	return c.Remote.Close()

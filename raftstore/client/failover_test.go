@@ -59,7 +59,8 @@ func TestWatchLockAndLeaseOutlastTheirServer(t *testing.T) {
 				version := uint64(0)
 				for event, err := range c.Watch(l.ctx, raftstore.Range{Prefix: "k"}) {
 					l.check(err)
-					if event.Op == clusterparts.Reset || event.Op == clusterparts.Put && event.Value.Version != version+1 {
+					if event.Op == clusterparts.Reset ||
+						event.Op == clusterparts.Put && event.Value.Version != version+1 {
 						l.Fatalf("after version %d came %+v", version, event)
 					}
 					version = max(version, event.Value.Version)
@@ -95,7 +96,8 @@ func TestLockIsLostBeforeAnotherGetsIt(t *testing.T) {
 		must(l.Any().Lock(l.ctx, "l"))
 		l.expectError("the client's lock", held.Err(), raftstore.ErrLost)
 		l.Heal()
-		l.expectError("a fenced write", errorOf(c.Put(l.ctx, "k", nil, raftstore.If(held.Fence()))), raftstore.ErrConflict)
+		l.expectError("a fenced write",
+			errorOf(c.Put(l.ctx, "k", nil, raftstore.If(held.Fence()))), raftstore.ErrConflict)
 
 		held = must(c.Lock(l.ctx, "deleted"))
 		l.Any().DeleteRange(l.ctx, raftstore.Range{Prefix: "deleted/"})
@@ -137,7 +139,8 @@ func TestRollingShutdownFailsNoWrite(t *testing.T) {
 			writers.Go(func() {
 				for version := uint64(1); ctx.Err() == nil; version++ {
 					key := fmt.Sprint(i)
-					_, err := c.Put(l.ctx, key, nil, raftstore.If(raftstore.Cond{Key: key, Field: raftstore.Version, Number: version - 1}))
+					_, err := c.Put(l.ctx, key, nil,
+						raftstore.If(raftstore.Cond{Key: key, Field: raftstore.Version, Number: version - 1}))
 					if err != nil {
 						l.Errorf("version %d: %v", version, err)
 						return
@@ -195,8 +198,10 @@ func TestLocalReadsNeverGoBack(t *testing.T) {
 		must(c.Put(l.ctx, "k", nil))
 		l.Partition(ahead, []string{behind, "app"})
 		l.Until("it has moved", func() bool { return c.Stats().Server == behind })
-		l.expectError("from a server that is behind", errorOf(c.Get(l.within(time.Second), "k", raftstore.Local())), context.DeadlineExceeded)
-		l.expectError("a new client", errorOf(l.openClient(client.Config{}, behind).Get(l.ctx, "k", raftstore.Local())), raftstore.ErrNotFound)
+		l.expectError("from a server that is behind",
+			errorOf(c.Get(l.within(time.Second), "k", raftstore.Local())), context.DeadlineExceeded)
+		l.expectError("a new client", errorOf(l.openClient(client.Config{}, behind).Get(l.ctx, "k", raftstore.Local())),
+			raftstore.ErrNotFound)
 		l.Heal()
 		must(c.Get(l.ctx, "k", raftstore.Local()))
 	})
@@ -204,12 +209,17 @@ func TestLocalReadsNeverGoBack(t *testing.T) {
 
 func TestNearestServerIsFoundFromAnyOne(t *testing.T) {
 	inLab(t, 3, func(l *lab) {
-		for name, delay := range map[string]time.Duration{"n0": 40 * time.Millisecond, "n1": 20 * time.Millisecond, "n2": 2 * time.Millisecond} {
+		for name, delay := range map[string]time.Duration{
+			"n0": 40 * time.Millisecond,
+			"n1": 20 * time.Millisecond,
+			"n2": 2 * time.Millisecond,
+		} {
 			l.Delay("app", name, delay)
 		}
 		c, pinned := l.connectTo("n0"), l.openClient(client.Config{OnlyServers: true}, "n0")
 		time.Sleep(3 * time.Second)
-		if stats := c.Stats(); stats.Server != "n2" || stats.Known != 3 || stats.Moves != 1 || stats.Cluster != l.Any().Stats().Cluster {
+		stats := c.Stats()
+		if stats.Server != "n2" || stats.Known != 3 || stats.Moves != 1 || stats.Cluster != l.Any().Stats().Cluster {
 			l.Errorf("%+v", stats)
 		}
 		if stats := pinned.Stats(); stats.Server != "n0" || stats.Known != 1 {
@@ -231,7 +241,8 @@ func TestElectionMovesNoClient(t *testing.T) {
 
 func TestErrorSaysWhyServersFail(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
-		l.expectError("another name", l.openClient(client.Config{Cluster: "other"}, "n0").WaitReady(l.ctx), raftstore.ErrCluster)
+		l.expectError("another name",
+			l.openClient(client.Config{Cluster: "other"}, "n0").WaitReady(l.ctx), raftstore.ErrCluster)
 		c := l.connectTo("n0")
 		l.Kill("n0")
 		err := c.WaitReady(l.within(time.Second))
@@ -259,7 +270,9 @@ func TestClientKeepsToItsCluster(t *testing.T) {
 	inLab(t, 3, func(l *lab) {
 		c := l.connectTo("n0")
 		var watchers sync.WaitGroup
-		watchers.Go(func() { l.expectError("Watch", lastError(c.Watch(l.ctx, raftstore.Range{})), raftstore.ErrCluster) })
+		watchers.Go(func() {
+			l.expectError("Watch", lastError(c.Watch(l.ctx, raftstore.Range{})), raftstore.ErrCluster)
+		})
 		watchers.Go(func() {
 			l.expectError("History", lastError(c.History(l.ctx, raftstore.Range{}, 1)), raftstore.ErrCluster)
 		})
@@ -277,7 +290,8 @@ func TestClientKeepsToItsCluster(t *testing.T) {
 			Name: "n0", Dir: "data", FS: disk.New(), Network: l.Network("n0"), Listen: l.Addr("n0"), BootstrapExpect: 1,
 		}))
 		defer successor.Close()
-		l.expectError("a new cluster at the same address", errorOf(c.Put(l.within(3*time.Second), "k", nil)), raftstore.ErrCluster)
+		l.expectError("a new cluster at the same address",
+			errorOf(c.Put(l.within(3*time.Second), "k", nil)), raftstore.ErrCluster)
 		began := time.Now()
 		watchers.Wait()
 		if time.Since(began) > 5*time.Second {
@@ -339,7 +353,8 @@ func TestLockIsTakenAndReleasedWhileServersAreLost(t *testing.T) {
 				cut.Stop()
 			}
 			held := must(c.Lock(l.ctx, "l", raftstore.HoldTTL(20*time.Second)))
-			if page := must(l.Leader().Query(l.ctx, raftstore.Query{})); len(page.KVs) != 1 || page.KVs[0].Create != held.Token() {
+			page := must(l.Leader().Query(l.ctx, raftstore.Query{}))
+			if len(page.KVs) != 1 || page.KVs[0].Create != held.Token() {
 				l.Errorf("step %d: token %d for %+v", step, held.Token(), page.KVs)
 			}
 			l.Cut(server, "app")

@@ -40,7 +40,11 @@ func (l *lab) dialAsGuest(ctx context.Context, g raftstore.Guest) (net.Conn, <-c
 }
 
 func (l *lab) openGuest(g raftstore.Guest) *client.Client {
-	c := must(client.Open(client.Config{Servers: []string{"door:1"}, OnlyServers: true, Network: guestDoor{lab: l, guest: g}}))
+	c := must(client.Open(client.Config{
+		Servers:     []string{"door:1"},
+		OnlyServers: true,
+		Network:     guestDoor{lab: l, guest: g},
+	}))
 	l.Cleanup(func() { c.Close() })
 	return c
 }
@@ -54,18 +58,27 @@ func allowOwn(_ context.Context, t raftstore.Txn) error {
 func TestGuestIsCheckedForEachCall(t *testing.T) {
 	test := func(l *lab) {
 		var isShutOut atomic.Bool
-		g, all := l.openGuest(raftstore.Guest{Name: "n0", Leases: 9, Check: func(ctx context.Context, t raftstore.Txn) error {
-			if isShutOut.Load() {
-				return raftstore.ErrNotFound
-			}
-			return allowOwn(ctx, t)
-		}}), raftstore.Range{}
+		g := l.openGuest(raftstore.Guest{
+			Name:   "n0",
+			Leases: 9,
+			Check: func(ctx context.Context, t raftstore.Txn) error {
+				if isShutOut.Load() {
+					return raftstore.ErrNotFound
+				}
+				return allowOwn(ctx, t)
+			},
+		})
+		all := raftstore.Range{}
 		denied := map[string]error{
-			"Get": errorOf(g.Get(l.ctx, "k")), "Query": errorOf(g.Query(l.ctx, raftstore.Query{})), "Count": errorOf(g.Count(l.ctx, all)),
-			"Put": errorOf(g.Put(l.ctx, "k", nil)), "Delete": errorOf(g.Delete(l.ctx, "k")),
+			"Get":         errorOf(g.Get(l.ctx, "k")),
+			"Query":       errorOf(g.Query(l.ctx, raftstore.Query{})),
+			"Count":       errorOf(g.Count(l.ctx, all)),
+			"Put":         errorOf(g.Put(l.ctx, "k", nil)),
+			"Delete":      errorOf(g.Delete(l.ctx, "k")),
 			"a condition": errorOf(g.Put(l.ctx, "own/a", nil, raftstore.If(raftstore.Exists("k")))),
 			"a branch":    errorOf(g.Txn(l.ctx, raftstore.Txn{Else: []raftstore.Op{{Kind: raftstore.GetKey, Key: "k"}}})),
-			"Lock":        errorOf(g.Lock(l.ctx, "l")), "TryLock": errorOf(g.TryLock(l.ctx, "l")),
+			"Lock":        errorOf(g.Lock(l.ctx, "l")),
+			"TryLock":     errorOf(g.TryLock(l.ctx, "l")),
 		}
 		for _, denied["Range"] = range g.Range(l.ctx, all) {
 			break
@@ -84,7 +97,8 @@ func TestGuestIsCheckedForEachCall(t *testing.T) {
 			case event.Key == "own/b":
 				isShutOut.Store(true)
 				must(l.Any().Put(l.ctx, "own/c", nil))
-			case event.Key == "own/c", err != nil && (!isShutOut.Load() || !errors.Is(err, raftstore.ErrDenied) || errors.Is(err, raftstore.ErrNotFound)):
+			case event.Key == "own/c", err != nil &&
+				(!isShutOut.Load() || !errors.Is(err, raftstore.ErrDenied) || errors.Is(err, raftstore.ErrNotFound)):
 				l.Fatal(event, err)
 			}
 		}
@@ -97,16 +111,27 @@ func TestGuestHasOnlyKeysAndItsOwnLeases(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		g := l.openGuest(raftstore.Guest{Name: "n0", Check: allowAll, Leases: 2}) // as the node is called
 		other := l.openGuest(raftstore.Guest{Name: "other", Check: allowAll, Leases: 1})
-		for _, foreign := range []raftstore.LeaseID{must(l.Any().Grant(l.ctx, time.Hour)).ID(), must(other.Grant(l.ctx, time.Hour)).ID()} {
+		for _, foreign := range []raftstore.LeaseID{
+			must(l.Any().Grant(l.ctx, time.Hour)).ID(),
+			must(other.Grant(l.ctx, time.Hour)).ID(),
+		} {
 			attach := &raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k", Lease: foreign}}}
 			_, _, hashErr := g.Hash(l.ctx, 0)
 			for call, err := range map[string]error{
-				"KeepAlive": errorOf(g.KeepAlive(l.ctx, foreign)), "TimeToLive": errorOf(g.TimeToLive(l.ctx, foreign)),
-				"Revoke": g.Revoke(l.ctx, foreign), "LeaseKeys": errorOf(g.LeaseKeys(l.ctx, foreign)), "Leases": errorOf(g.Leases(l.ctx)),
-				"OnLease": errorOf(g.Txn(l.ctx, raftstore.Txn{Else: []raftstore.Op{{Kind: raftstore.Nested, Txn: attach}}})),
-				"Compact": g.Compact(l.ctx, 1), "Backup": errorOf(g.Backup(l.ctx, io.Discard)), "Forget": g.Forget(l.ctx, "n0"), "Hash": hashErr,
-				"Advance": g.AdvanceRevision(l.ctx, 99), "Peers": errorOf(g.Peers(l.ctx)), "Stats": errorOf(g.ServerStats(l.ctx)),
-				"Grant": errorOf(l.openGuest(raftstore.Guest{Name: "plain", Check: allowAll}).Grant(l.ctx, time.Hour)),
+				"KeepAlive":  errorOf(g.KeepAlive(l.ctx, foreign)),
+				"TimeToLive": errorOf(g.TimeToLive(l.ctx, foreign)),
+				"Revoke":     g.Revoke(l.ctx, foreign),
+				"LeaseKeys":  errorOf(g.LeaseKeys(l.ctx, foreign)),
+				"Leases":     errorOf(g.Leases(l.ctx)),
+				"OnLease":    errorOf(g.Txn(l.ctx, raftstore.Txn{Else: []raftstore.Op{{Kind: raftstore.Nested, Txn: attach}}})),
+				"Compact":    g.Compact(l.ctx, 1),
+				"Backup":     errorOf(g.Backup(l.ctx, io.Discard)),
+				"Forget":     g.Forget(l.ctx, "n0"),
+				"Hash":       hashErr,
+				"Advance":    g.AdvanceRevision(l.ctx, 99),
+				"Peers":      errorOf(g.Peers(l.ctx)),
+				"Stats":      errorOf(g.ServerStats(l.ctx)),
+				"Grant":      errorOf(l.openGuest(raftstore.Guest{Name: "plain", Check: allowAll}).Grant(l.ctx, time.Hour)),
 			} {
 				l.expectError(call, err, raftstore.ErrDenied)
 			}
@@ -139,7 +164,10 @@ func TestGuestLoadIsBounded(t *testing.T) {
 			var begun atomic.Int32
 			var writers sync.WaitGroup
 			proceed := make(chan struct{})
-			g := l.openGuest(raftstore.Guest{Name: "g", Check: func(context.Context, raftstore.Txn) error { begun.Add(1); <-proceed; return nil }})
+			g := l.openGuest(raftstore.Guest{
+				Name:  "g",
+				Check: func(context.Context, raftstore.Txn) error { begun.Add(1); <-proceed; return nil },
+			})
 			for i := range 2 * want {
 				writers.Go(func() { must(g.Put(l.ctx, fmt.Sprint(size, i), make([]byte, size))) })
 			}
@@ -151,7 +179,10 @@ func TestGuestLoadIsBounded(t *testing.T) {
 			writers.Wait()
 		}
 		g, n := l.openGuest(raftstore.Guest{Name: "g", Check: allowAll}), 0
-		for _, conds := range [][]raftstore.Cond{slices.Repeat([]raftstore.Cond{{Key: "k"}}, 1025), slices.Repeat([]raftstore.Cond{{Range: &raftstore.Range{}}}, 33)} {
+		for _, conds := range [][]raftstore.Cond{
+			slices.Repeat([]raftstore.Cond{{Key: "k"}}, 1025),
+			slices.Repeat([]raftstore.Cond{{Range: &raftstore.Range{}}}, 33),
+		} {
 			l.expectError("Txn", errorOf(g.Txn(l.ctx, raftstore.Txn{If: conds})), raftstore.ErrTooLarge)
 		}
 		for _, err := range g.Range(l.ctx, raftstore.Range{}) {
@@ -181,12 +212,17 @@ func TestHowServeGuestEnds(t *testing.T) {
 			must(c.Read(make([]byte, 4096)))
 			return c, ended
 		}
-		for purpose, want := range map[byte]error{'R': raftstore.ErrDenied, 'C': raftstore.ErrDenied, 'S': context.DeadlineExceeded} {
+		for purpose, want := range map[byte]error{
+			'R': raftstore.ErrDenied,
+			'C': raftstore.ErrDenied,
+			'S': context.DeadlineExceeded,
+		} {
 			c, ended := greet(l.within(time.Second), purpose)
 			l.expectError(string(purpose), <-ended, want)
 			l.expectError("its connection", errorOf(c.Read(make([]byte, 1))), io.EOF)
 		}
-		if _, ended := l.dialAsGuest(l.ctx, raftstore.Guest{Name: "g"}); !errors.As(<-ended, new(*clusterparts.FieldError)) {
+		if _, ended := l.dialAsGuest(l.ctx, raftstore.Guest{Name: "g"}); !errors.As(<-ended,
+			new(*clusterparts.FieldError)) {
 			l.Error("served without Check")
 		}
 		c, ended := greet(l.ctx, 'S')
@@ -201,9 +237,20 @@ func TestHowServeGuestEnds(t *testing.T) {
 func FuzzGuest(f *testing.F) {
 	const put = "\x00\x01\x02\x01k\x00\x00\x01\x01v\x00\x00\x00\x00\x00\x00"
 	for _, request := range []string{
-		"\x00\x00", "\x01\x00\x00\x01k\x00", "\x02\x00\x00\x00\x00\x00\x00\x00\x00", "\x06" + put, "\x07" + strings.Replace(put, "\x01k", "\x05own/k", 1),
-		"\x09\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00", "\x0a\x07\x7f\x00\x00", "\x0b\x01\x03\x01\x07\x00", "\x0c\x07", "\x0e\x07", "\x10\x03own\x05own/k\x01\x07\x01",
-		"\x12\x00\x00", "\x18\x01\x01\x01\x01\x12\x00\x00", "\x18\x01\x01\x01\x01\x06" + put,
+		"\x00\x00",
+		"\x01\x00\x00\x01k\x00",
+		"\x02\x00\x00\x00\x00\x00\x00\x00\x00",
+		"\x06" + put,
+		"\x07" + strings.Replace(put, "\x01k", "\x05own/k", 1),
+		"\x09\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00",
+		"\x0a\x07\x7f\x00\x00",
+		"\x0b\x01\x03\x01\x07\x00",
+		"\x0c\x07",
+		"\x0e\x07",
+		"\x10\x03own\x05own/k\x01\x07\x01",
+		"\x12\x00\x00",
+		"\x18\x01\x01\x01\x01\x12\x00\x00",
+		"\x18\x01\x01\x01\x01\x06" + put,
 	} {
 		f.Add([]byte(request), []byte("\x00\x00\x00\x00\x04\x01\x00\x00\x00\x00\x00\x00\x00"))
 	}
@@ -221,7 +268,8 @@ func FuzzGuest(f *testing.F) {
 			if strings.Contains(string(got), secret) && !strings.Contains(string(sent), secret) {
 				l.Errorf("it has read %q", got)
 			}
-			foreign := must(l.Any().Count(l.ctx, raftstore.Range{})) - must(l.Any().Count(l.ctx, raftstore.Range{Prefix: "own/"}))
+			foreign := must(l.Any().Count(l.ctx, raftstore.Range{})) -
+				must(l.Any().Count(l.ctx, raftstore.Range{Prefix: "own/"}))
 			if foreign != 1 || must(l.Any().Get(l.ctx, "k")).Mod != rev || len(must(l.Any().LeaseKeys(l.ctx, 7))) != 1 {
 				l.Error("it has written")
 			}

@@ -29,7 +29,9 @@ func TestWriteWhoseReplyIsLostIsSettled(t *testing.T) {
 		for name, write := range map[string]func() (isRight bool, err error){
 			"Put": func() (bool, error) { return true, errorOf(c.Put(l.ctx, "new", nil, raftstore.IfAbsent())) },
 			"Put that fails": func() (bool, error) {
-				conflict, ok := errors.AsType[*raftstore.ConflictError](errorOf(c.Put(l.ctx, "k", nil, raftstore.If(raftstore.Absent("k"), raftstore.Exists("no")))))
+				conflict, ok := errors.AsType[*raftstore.ConflictError](
+					errorOf(c.Put(l.ctx, "k", nil, raftstore.If(raftstore.Absent("k"), raftstore.Exists("no")))),
+				)
 				return ok && conflict.Cond.Key == "no", nil
 			},
 			"DeleteRange": func() (bool, error) {
@@ -37,7 +39,9 @@ func TestWriteWhoseReplyIsLostIsSettled(t *testing.T) {
 				return n == 1, err
 			},
 			"Txn": func() (bool, error) {
-				r, err := c.Txn(l.ctx, raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "swapped", Prev: true}}})
+				r, err := c.Txn(l.ctx, raftstore.Txn{
+					Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "swapped", Prev: true}},
+				})
 				return err == nil && string(r.Results[0].KVs[0].Value) == "old", err
 			},
 			"GrantLease": func() (bool, error) {
@@ -73,7 +77,8 @@ func TestUpdateWhoseReplyIsLostRunsOnce(t *testing.T) {
 			l.Cut(server, "app")
 			return err
 		})
-		if got := must(l.Leader().Get(l.ctx, "k")); err != nil || runs != 1 || rev != before+1 || string(got.Value) != "ab" || c.Stats().Server == server {
+		got := must(l.Leader().Get(l.ctx, "k"))
+		if err != nil || runs != 1 || rev != before+1 || string(got.Value) != "ab" || c.Stats().Server == server {
 			l.Errorf("%d runs give %q, %d revisions later, %v; %+v", runs, got.Value, rev-before, err, c.Stats())
 		}
 	})
@@ -92,14 +97,15 @@ func TestWriteThatCannotBeSettledHasAnUnknownOutcome(t *testing.T) {
 	})
 }
 
-// Writers swap unique values into one key while nodes fail. The store's history must consist of exactly their writes, each at the
-// revision and after the value that its writer was told.
+// Writers swap unique values into one key while nodes fail. The store's history must consist of exactly their writes,
+// each at the revision and after the value that its writer was told.
 func TestWritesAreAppliedExactlyOnceUnderRandomFaults(t *testing.T) {
 	frequentSnapshots := raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.SnapshotBytes = 4 << 10 })
 	for seed := range scale.Seeds(t, scale.ForRace(20, 10)) {
 		inLab(t, 3, func(l *lab) {
 			first := must(l.Any().Put(l.ctx, "k", []byte("0")))
-			for _, name := range l.Names() { // so that a fault meets writes that are sent, proposed, committed and answered
+			for _, name := range l.Names() {
+				// So that a fault meets writes that are sent, proposed, committed and answered.
 				l.Delay("app", name, 10*time.Millisecond)
 				l.Delay(name, "app", 15*time.Millisecond)
 				for _, other := range l.othersThan(name) {
@@ -115,12 +121,15 @@ func TestWritesAreAppliedExactlyOnceUnderRandomFaults(t *testing.T) {
 					for i := 0; ctx.Err() == nil; i++ {
 						time.Sleep(time.Duration(w) * 3 * time.Millisecond) // the writers are not in step
 						value := fmt.Append(nil, w, "/", i)
-						r, err := clients[w%2].Txn(l.ctx, raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k", Value: value, Prev: true}}})
+						r, err := clients[w%2].Txn(l.ctx, raftstore.Txn{
+							Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k", Value: value, Prev: true}},
+						})
 						if err != nil {
 							l.Errorf("seed %d: %v", seed, err)
 							return
 						}
-						told[w] = append(told[w], fmt.Sprintf("%d: %s after %s", r.Revision, value, r.Results[0].KVs[0].Value))
+						told[w] = append(told[w],
+							fmt.Sprintf("%d: %s after %s", r.Revision, value, r.Results[0].KVs[0].Value))
 					}
 				})
 			}
@@ -147,7 +156,8 @@ func TestWritesAreAppliedExactlyOnceUnderRandomFaults(t *testing.T) {
 			slices.Sort(all)
 			slices.Sort(stored)
 			if !slices.Equal(all, stored) || clients[0].Stats().Moves < 3 {
-				l.Errorf("seed %d: %d writes were acknowledged and %d stored, or others; %+v", seed, len(all), len(stored), clients[0].Stats())
+				l.Errorf("seed %d: %d writes were acknowledged and %d stored, or others; %+v",
+					seed, len(all), len(stored), clients[0].Stats())
 			}
 		}, frequentSnapshots, raftstoretest.Seed(int64(seed)))
 	}

@@ -139,7 +139,13 @@ func (p *serverPicker) keepConnected() {
 // moveTo gives new calls to next. The writes that old has are finished in the background.
 func (p *serverPicker) moveTo(next, old *server) {
 	p.mu.Lock()
-	p.stats = Stats{Server: next.Server, Addr: next.Addr, Ready: next.status.IsReady, RoundTrip: next.roundTrip, Moves: p.stats.Moves}
+	p.stats = Stats{
+		Server:    next.Server,
+		Addr:      next.Addr,
+		Ready:     next.status.IsReady,
+		RoundTrip: next.roundTrip,
+		Moves:     p.stats.Moves,
+	}
 	if old != nil {
 		p.stats.Moves++
 	}
@@ -183,8 +189,8 @@ func (p *serverPicker) watchServer(current *server) *server {
 	return nil
 }
 
-// checkReady gives a server wait to find its leader, and as long again to say so. Other replies that are still arriving give it
-// more time, since on a slow link they hold its answer up.
+// checkReady gives a server wait to find its leader, and as long again to say so. Other replies that are still arriving
+// give it more time, since on a slow link they hold its answer up.
 func (p *serverPicker) checkReady(ctx context.Context, s *server, wait time.Duration) bool {
 	for {
 		frames := s.Frames()

@@ -132,7 +132,8 @@ func (p *serverPicker) probeServer(ctx context.Context, addr string) (_ *server,
 	return s, nil
 }
 
-// adoptStatus learns the members from a server that is ready. It refuses one of another cluster, whose revisions mean something else.
+// adoptStatus learns the members from a server that is ready. It refuses one of another cluster, whose revisions mean
+// something else.
 func (p *serverPicker) adoptStatus(status rpc.ServerStatus) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -143,7 +144,8 @@ func (p *serverPicker) adoptStatus(status rpc.ServerStatus) error {
 		if status.Cluster.IsZero() {
 			return errors.New("it has not joined a cluster yet")
 		}
-		return fmt.Errorf("%w: its ID is %s, and this client began with %s", raftstore.ErrCluster, status.Cluster, p.cluster)
+		return fmt.Errorf("%w: its ID is %s, and this client began with %s",
+			raftstore.ErrCluster, status.Cluster, p.cluster)
 	}
 	if !p.cfg.OnlyServers && (status.IsReady || p.learned == nil) {
 		p.learned = status.Addrs
@@ -209,8 +211,8 @@ func (p *serverPicker) commonRefusal() error {
 
 var errReplaced = errors.New("client: the servers belong to another cluster, as after a restore")
 
-// replacedCluster returns an error if Config.Servers have all answered with another cluster, after a search that found no server.
-// Learned addresses need not answer, since a restored cluster may have none of them.
+// replacedCluster returns an error if Config.Servers have all answered with another cluster, after a search that found
+// no server. Learned addresses need not answer, since a restored cluster may have none of them.
 func (p *serverPicker) replacedCluster() error {
 	p.mu.Lock()
 	asked, foreign := 0, 0

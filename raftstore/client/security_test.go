@@ -31,30 +31,43 @@ func inSecuredLab(t *testing.T, test func(*lab, *certs.Authority)) {
 			ca = newAuthority() // in virtual time
 		}
 		cfg.TLS, cfg.Permissions = issueTLS(ca, cfg.Name), raftstore.Permissions{
-			{Name: "n0", Write: []string{""}}, {Name: "n1", Write: []string{"edge/"}}, {Name: "admin", Write: []string{""}},
-			{Name: "app", Write: []string{"app/"}, Read: []string{"config/"}, ClientOnly: true}, {Name: "reader", Read: []string{""}},
+			{Name: "n0", Write: []string{""}},
+			{Name: "n1", Write: []string{"edge/"}},
+			{Name: "admin", Write: []string{""}},
+			{Name: "app", Write: []string{"app/"}, Read: []string{"config/"}, ClientOnly: true},
+			{Name: "reader", Read: []string{""}},
 		}
 	}))
 }
 
 func TestPermissionsHoldForEachCall(t *testing.T) {
 	inSecuredLab(t, func(l *lab, ca *certs.Authority) {
-		app, admin := l.openClient(client.Config{TLS: issueTLS(ca, "app")}, "n0"), l.openClient(client.Config{TLS: issueTLS(ca, "admin")}, "n0")
+		app := l.openClient(client.Config{TLS: issueTLS(ca, "app")}, "n0")
+		admin := l.openClient(client.Config{TLS: issueTLS(ca, "admin")}, "n0")
 		foreign := must(admin.Grant(l.ctx, time.Hour)).ID()
 		must(admin.Put(l.ctx, "secret", []byte("s"), raftstore.OnLease(foreign)))
 		must(admin.Put(l.ctx, "config/a", nil))
-		all, guess := raftstore.Range{}, raftstore.If(raftstore.Cond{Key: "secret", Field: raftstore.Value, Bytes: []byte("s")})
+		all := raftstore.Range{}
+		guess := raftstore.If(raftstore.Cond{Key: "secret", Field: raftstore.Value, Bytes: []byte("s")})
 		denied := map[string]error{
-			"Get": errorOf(app.Get(l.ctx, "secret")), "Query": errorOf(app.Query(l.ctx, raftstore.Query{})), "Count": errorOf(app.Count(l.ctx, all)),
-			"Put": errorOf(app.Put(l.ctx, "config/a", nil)), "Delete": errorOf(app.Delete(l.ctx, "config/a")),
-			"a condition": errorOf(app.Put(l.ctx, "app/a", nil, guess)),
-			"a branch":    errorOf(app.Txn(l.ctx, raftstore.Txn{Else: []raftstore.Op{{Kind: raftstore.GetKey, Key: "secret"}}})),
-			"Update":      errorOf(app.Update(l.ctx, func(tx *raftstore.Tx) error { tx.Get("secret"); return nil })),
-			"KeepAlive":   errorOf(app.KeepAlive(l.ctx, foreign)), "Revoke": app.Revoke(l.ctx, foreign), "LeaseKeys": errorOf(app.LeaseKeys(l.ctx, foreign)),
-			"Lock": errorOf(app.Lock(l.ctx, "l")), "TryLock": errorOf(app.TryLock(l.ctx, "l")),
-			"Lead":    app.Lead(l.ctx, "l", nil, func(context.Context, *raftstore.Held) error { return nil }),
-			"Compact": app.Compact(l.ctx, 2), "Backup": errorOf(app.Backup(l.ctx, io.Discard)),
-			"Forget": app.Forget(l.ctx, "n0"), "TransferLeadership": app.TransferLeadership(l.ctx, ""),
+			"Get":                errorOf(app.Get(l.ctx, "secret")),
+			"Query":              errorOf(app.Query(l.ctx, raftstore.Query{})),
+			"Count":              errorOf(app.Count(l.ctx, all)),
+			"Put":                errorOf(app.Put(l.ctx, "config/a", nil)),
+			"Delete":             errorOf(app.Delete(l.ctx, "config/a")),
+			"a condition":        errorOf(app.Put(l.ctx, "app/a", nil, guess)),
+			"a branch":           errorOf(app.Txn(l.ctx, raftstore.Txn{Else: []raftstore.Op{{Kind: raftstore.GetKey, Key: "secret"}}})),
+			"Update":             errorOf(app.Update(l.ctx, func(tx *raftstore.Tx) error { tx.Get("secret"); return nil })),
+			"KeepAlive":          errorOf(app.KeepAlive(l.ctx, foreign)),
+			"Revoke":             app.Revoke(l.ctx, foreign),
+			"LeaseKeys":          errorOf(app.LeaseKeys(l.ctx, foreign)),
+			"Lock":               errorOf(app.Lock(l.ctx, "l")),
+			"TryLock":            errorOf(app.TryLock(l.ctx, "l")),
+			"Lead":               app.Lead(l.ctx, "l", nil, func(context.Context, *raftstore.Held) error { return nil }),
+			"Compact":            app.Compact(l.ctx, 2),
+			"Backup":             errorOf(app.Backup(l.ctx, io.Discard)),
+			"Forget":             app.Forget(l.ctx, "n0"),
+			"TransferLeadership": app.TransferLeadership(l.ctx, ""),
 		}
 		_, denied["Grant"] = l.openClient(client.Config{TLS: issueTLS(ca, "reader")}, "n0").Grant(l.ctx, time.Hour)
 		_, _, denied["Hash"] = app.Hash(l.ctx, 0)
@@ -101,7 +114,8 @@ func TestWhoIsRefused(t *testing.T) {
 
 		edge := l.Add(func(cfg *raftstore.Config) { cfg.Learner = true })
 		l.Ready()
-		l.expectError("by a restricted node", l.openClient(client.Config{TLS: issueTLS(ca, "admin")}, edge).WaitReady(l.ctx), raftstore.ErrDenied)
+		l.expectError("by a restricted node",
+			l.openClient(client.Config{TLS: issueTLS(ca, "admin")}, edge).WaitReady(l.ctx), raftstore.ErrDenied)
 
 		spy := must(raftstore.Open(raftstore.Config{
 			Name: "app", Dir: "data", FS: disk.New(), Network: l.Network("app"), Listen: ":7000", Advertise: "app:7000",

@@ -21,7 +21,8 @@ func TestWatchContract(t *testing.T) {
 	watchtest.ProducerVirtual(t, func(t *testing.T) watchtest.Producing[raftstore.KV] {
 		l := &lab{t, raftstoretest.New(t, 1), context.Background()}
 		c := l.connectTo("n0")
-		// The suite counts goroutines at once, while those of a stream come and go with the network's delay. So one stream stays.
+		// The suite counts goroutines at once, while those of a stream come and go with the network's delay. So one
+		// stream stays.
 		go func() {
 			for range c.Watch(l.ctx, raftstore.Range{Prefix: "k"}) {
 			}
@@ -119,7 +120,8 @@ func TestHistoryReportsProgressOnRequest(t *testing.T) {
 		c, ask := l.connectTo("n0"), make(chan struct{}, 1)
 		now := must(c.Put(l.ctx, "k", nil))
 		ask <- struct{}{}
-		for batch, err := range c.History(l.within(50*time.Millisecond), raftstore.Range{}, now+10, raftstore.ProgressOn(ask)) {
+		for batch, err := range c.History(l.within(50*time.Millisecond), raftstore.Range{}, now+10,
+			raftstore.ProgressOn(ask)) {
 			if err != nil || batch.Revision != now || batch.Changes != nil {
 				l.Errorf("%+v, %v", batch, err)
 			}

@@ -110,7 +110,9 @@ func mergeRanges(ranges []raftstore.Range) (merged rangeSet) {
 }
 
 func (set rangeSet) covers(keys raftstore.Range) bool {
-	i, isFound := slices.BinarySearchFunc(set, keys.From, func(r raftstore.Range, from string) int { return strings.Compare(r.From, from) })
+	i, isFound := slices.BinarySearchFunc(set, keys.From, func(r raftstore.Range, from string) int {
+		return strings.Compare(r.From, from)
+	})
 	if !isFound {
 		i--
 	}

@@ -12,7 +12,8 @@ import (
 // errRightsLost has the code after which clients open a new stream. There each watch is judged by itself.
 var errRightsLost = status.Error(codes.Unavailable, "etcdapi: the client's permissions have changed")
 
-// admission remembers the rights by which a call that lasts was let in: a stream, or the wait for a lock. It is nil for others.
+// admission remembers the rights by which a call that lasts was let in: a stream, or the wait for a lock. It is nil for
+// others.
 type admission struct {
 	mu      sync.Mutex
 	policy  *policy // that it was last checked against
@@ -63,8 +64,8 @@ func (a *admission) verdict(p *policy) (isCurrent bool, err error) {
 	return a.policy == p, nil
 }
 
-// admittedStream ends when its client has lost a right. What it sends was read from the local replica before, so it sends nothing
-// that was written after the loss.
+// admittedStream ends when its client has lost a right. What it sends was read from the local replica before, so it
+// sends nothing that was written after the loss.
 type admittedStream struct {
 	grpc.ServerStream
 	server    *Server

@@ -9,8 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// A request must pass two checks: Config.Permissions, by the client's certificate, and etcd's roles, by its token or else its
-// certificate. Either permits everything while it is not in use.
+// A request must pass two checks: Config.Permissions, by the client's certificate, and etcd's roles, by its token or
+// else its certificate. Either permits everything while it is not in use.
 
 // userTable has each user's own permissions. A nil table permits everything.
 type userTable map[string]user
@@ -103,8 +103,8 @@ func (s *Server) newestPolicy(ctx context.Context) (*policy, error) {
 	return s.localPolicy()
 }
 
-// authorizeRights goes by the local replica, and catches up before it refuses. It can so permit what has just been forbidden, and
-// each caller has its way to exclude that: see DESIGN.md.
+// authorizeRights goes by the local replica, and catches up before it refuses. It can so permit what has just been
+// forbidden, and each caller has its way to exclude that: see DESIGN.md.
 func (s *Server) authorizeRights(ctx context.Context, suffice func(*rights) bool) (*policy, *rights, error) {
 	p, r, err := s.checkRights(ctx, suffice)
 	if err != nil && s.hasLeader() {
@@ -121,7 +121,8 @@ func (s *Server) authorizeRights(ctx context.Context, suffice func(*rights) bool
 	return p, r, err
 }
 
-// authorizeTxn checks that the client may run t, and use the leases that it names. It returns the policy that it went by.
+// authorizeTxn checks that the client may run t, and use the leases that it names. It returns the policy that it went
+// by.
 func (s *Server) authorizeTxn(ctx context.Context, t *raftstore.Txn) (*policy, error) {
 	p, r, err := s.authorizeRights(ctx, func(r *rights) bool { return r.mayRun(t) })
 	if err != nil || r.isRoot && s.isUnrestricted(ctx) {
@@ -193,7 +194,8 @@ func (s *Server) authorizeLocalAdministrator(ctx context.Context) error {
 }
 
 func (s *Server) authorizeRead(ctx context.Context, keys raftstore.Range) error {
-	if _, _, err := s.authorizeRights(ctx, func(r *rights) bool { return r.mayRead(keys) }); err != nil || s.isUnrestricted(ctx) {
+	_, _, err := s.authorizeRights(ctx, func(r *rights) bool { return r.mayRead(keys) })
+	if err != nil || s.isUnrestricted(ctx) {
 		return err
 	}
 	return s.checkPermissions(ctx, &raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.GetKey, Range: new(keys)}}})
@@ -218,10 +220,12 @@ func (s *Server) authorizeLease(ctx context.Context, id raftstore.LeaseID, kind 
 	return err
 }
 
-var errStoreIsGuarded = errors.New("etcd's authentication is enabled, so only etcd's API serves keys; for a backup use etcdctl snapshot save")
+var errStoreIsGuarded = errors.New(
+	"etcd's authentication is enabled, so only etcd's API serves keys; for a backup use etcdctl snapshot save",
+)
 
-// CheckStoreClients is for [raftstore.OpenOptions]. While authentication is enabled it shuts package client out of the store's own
-// port, which knows no roles. Give it to every node. It needs no Server.
+// CheckStoreClients is for [raftstore.OpenOptions]. While authentication is enabled it shuts package client out of the
+// store's own port, which knows no roles. Give it to every node. It needs no Server.
 func CheckStoreClients(ctx context.Context, store *raftstore.Store) error {
 	a, _, err := readRow[struct{ Enabled bool }](ctx, store, accountsKey, raftstore.Local())
 	if err == nil && a.Enabled {

@@ -29,13 +29,18 @@ func TestPermissionsByCommonName(t *testing.T) {
 			}
 		}
 		s := l.serve("n0", etcdapi.Config{TLS: issue("n0"), Permissions: raftstore.Permissions{
-			{Name: "admin", Write: []string{""}}, {Name: "app", Write: []string{"app/"}}, {Name: "app", Read: []string{"config/"}},
+			{Name: "admin", Write: []string{""}},
+			{Name: "app", Write: []string{"app/"}},
+			{Name: "app", Read: []string{"config/"}},
 			{Name: "", Write: []string{""}},
 		}})
 		admin, app, secret := l.dial(s, issue("admin")), l.dial(s, issue("app", "admin")), []byte("secret")
 		lease := must(admin.LeaseGrant(l.ctx, &pb.LeaseGrantRequest{TTL: 60})).ID
 		must(admin.Put(l.ctx, &pb.PutRequest{Key: secret, Lease: lease}))
-		must(app.Put(l.ctx, &pb.PutRequest{Key: []byte("app/a"), Lease: must(app.LeaseGrant(l.ctx, &pb.LeaseGrantRequest{TTL: 60})).ID}))
+		must(app.Put(l.ctx, &pb.PutRequest{
+			Key:   []byte("app/a"),
+			Lease: must(app.LeaseGrant(l.ctx, &pb.LeaseGrantRequest{TTL: 60})).ID,
+		}))
 		must(app.Range(l.ctx, &pb.RangeRequest{Key: []byte("config/"), RangeEnd: []byte("config0")}))
 
 		renewals := must(app.LeaseKeepAlive(l.ctx))
@@ -74,7 +79,8 @@ func TestPermissionsByCommonName(t *testing.T) {
 					return l.Network("app").DialContext(ctx, network, addr)
 				},
 			}
-			response := must((&http.Client{Transport: transport}).Post("https://"+s.Addr().String()+"/v3/kv/range", "", strings.NewReader(`{"key":"c2VjcmV0"}`)))
+			response := must((&http.Client{Transport: transport}).Post("https://"+s.Addr().String()+"/v3/kv/range",
+				"", strings.NewReader(`{"key":"c2VjcmV0"}`)))
 			if body, _ := io.ReadAll(response.Body); response.StatusCode != want {
 				l.Errorf("%s in JSON: %s %s", name, response.Status, body)
 			}

@@ -26,35 +26,38 @@ type Config struct {
 	Listen string
 	// Listeners are further addresses, each with TLS of its own or none. Default: none.
 	Listeners []Listener
-	// ClientURLs has, by node name, the URL at which clients reach each node's server. It is used only for the member list,
-	// from which some clients learn their endpoints. By default a node is taken to serve on its store's host, at this server's
-	// port, unless it shares that host with this node.
+	// ClientURLs has, by node name, the URL at which clients reach each node's server. It is used only for the member
+	// list, from which some clients learn their endpoints. By default a node is taken to serve on its store's host, at
+	// this server's port, unless it shares that host with this node.
 	ClientURLs map[string]string
 
-	// TLS is the server's configuration, whose certificate clients check against the address that they dial. The result of
-	// [raftstore.LoadTLS] fits, and asks clients for a certificate. Default: plain TCP, on which passwords and tokens can be read.
+	// TLS is the server's configuration, whose certificate clients check against the address that they dial. The result
+	// of [raftstore.LoadTLS] fits, and asks clients for a certificate. Default: plain TCP, on which passwords and
+	// tokens can be read.
 	TLS *tls.Config
-	// Permissions restricts what each user, the common name of a client's certificate, may read and write. It needs TLS that
-	// verifies these certificates. As in etcd, a lease is open to those who may write all its keys. Compaction, hashes and
-	// changes of the cluster need the permission to write all keys. They apply in addition to etcd's users and roles, which
-	// clients manage through the API. Default: no restriction.
+	// Permissions restricts what each user, the common name of a client's certificate, may read and write. It needs TLS
+	// that verifies these certificates. As in etcd, a lease is open to those who may write all its keys. Compaction,
+	// hashes and changes of the cluster need the permission to write all keys. They apply in addition to etcd's users
+	// and roles, which clients manage through the API. Default: no restriction.
 	Permissions raftstore.Permissions
 	// PasswordCost is bcrypt's cost for new passwords. 4 to 31; default 10, as in etcd.
 	PasswordCost int
-	// TokenTTL is how long a user's token stays valid after its issue, and on each node after its last use there. The issue
-	// is judged by the time of day, so the nodes' clocks must differ by less. At least 1 s; default 5 min, as in etcd.
+	// TokenTTL is how long a user's token stays valid after its issue, and on each node after its last use there. The
+	// issue is judged by the time of day, so the nodes' clocks must differ by less. At least 1 s; default 5 min, as in
+	// etcd.
 	TokenTTL time.Duration
 
-	// MaxRequestBytes limits a request that writes. Open raises the store's limit to fit, also for its other users on this node. Use
-	// the same value on all nodes. 1 KiB to 15 MiB; default 1.5 MiB, as in etcd.
+	// MaxRequestBytes limits a request that writes. Open raises the store's limit to fit, also for its other users on
+	// this node. Use the same value on all nodes. 1 KiB to 15 MiB; default 1.5 MiB, as in etcd.
 	MaxRequestBytes int
-	// MaxTxnOps limits the comparisons, and the operations of each branch, of a transaction. 1 to 4,096; default 128, as in etcd.
-	MaxTxnOps int
-	// RequestTimeout limits a request that is not a stream, whatever deadline its client has set. At least 10 ms; default 7 s,
+	// MaxTxnOps limits the comparisons, and the operations of each branch, of a transaction. 1 to 4,096; default 128,
 	// as in etcd.
+	MaxTxnOps int
+	// RequestTimeout limits a request that is not a stream, whatever deadline its client has set. At least 10 ms;
+	// default 7 s, as in etcd.
 	RequestTimeout time.Duration
-	// ProgressInterval is the time between the notifications of an idle watch with progress_notify. At least 100 ms; default
-	// 10 min, as in etcd.
+	// ProgressInterval is the time between the notifications of an idle watch with progress_notify. At least 100 ms;
+	// default 10 min, as in etcd.
 	ProgressInterval time.Duration
 
 	// Network is where the server listens. Default: the operating system's.
@@ -87,7 +90,11 @@ func lacksCertificate(c *tls.Config) bool {
 func (c *Config) setDefaults() error {
 	var faults []error
 	refuse := func(path, format string, args ...any) {
-		faults = append(faults, &clusterparts.FieldError{Object: "etcdapi.Config", Path: path, Reason: fmt.Sprintf(format, args...)})
+		faults = append(faults, &clusterparts.FieldError{
+			Object: "etcdapi.Config",
+			Path:   path,
+			Reason: fmt.Sprintf(format, args...),
+		})
 	}
 	if c.Store == nil {
 		refuse("Store", "is required")
@@ -107,7 +114,8 @@ func (c *Config) setDefaults() error {
 	}
 	c.ClientURLs = maps.Clone(c.ClientURLs)
 	for _, name := range slices.Sorted(maps.Keys(c.ClientURLs)) {
-		if u, err := url.Parse(c.ClientURLs[name]); err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Port() == "" {
+		u, err := url.Parse(c.ClientURLs[name])
+		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Port() == "" {
 			refuse("ClientURLs["+name+"]", "is %q; must be like https://host:port", c.ClientURLs[name])
 		}
 	}
@@ -115,7 +123,8 @@ func (c *Config) setDefaults() error {
 	if lacksCertificate(c.TLS) {
 		refuse("TLS", "has no certificate")
 	}
-	if c.Permissions != nil && !isChosenLater && (c.TLS == nil || c.TLS.ClientCAs == nil || c.TLS.ClientAuth < tls.VerifyClientCertIfGiven) {
+	if c.Permissions != nil && !isChosenLater &&
+		(c.TLS == nil || c.TLS.ClientCAs == nil || c.TLS.ClientAuth < tls.VerifyClientCertIfGiven) {
 		refuse("Permissions", "need TLS with ClientCAs, and a ClientAuth that verifies certificates")
 	}
 	c.PasswordCost = cmp.Or(c.PasswordCost, bcrypt.DefaultCost)

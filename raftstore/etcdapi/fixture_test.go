@@ -74,8 +74,13 @@ func (l *lab) dial(s *etcdapi.Server, cfg *tls.Config) *etcdClient {
 		})))
 	l.Cleanup(func() { conn.Close() })
 	return &etcdClient{
-		pb.NewKVClient(conn), pb.NewWatchClient(conn), pb.NewLeaseClient(conn), pb.NewClusterClient(conn), pb.NewMaintenanceClient(conn),
-		pb.NewAuthClient(conn), conn,
+		pb.NewKVClient(conn),
+		pb.NewWatchClient(conn),
+		pb.NewLeaseClient(conn),
+		pb.NewClusterClient(conn),
+		pb.NewMaintenanceClient(conn),
+		pb.NewAuthClient(conn),
+		conn,
 	}
 }
 
@@ -83,7 +88,8 @@ func (l *lab) connectTo(node string) *etcdClient { return l.dial(l.serve(node, e
 
 // request sends plain HTTP: a POST if there is a body. The caller closes the response.
 func (l *lab) request(ctx context.Context, addr netip.AddrPort, path, token, body string) (*http.Response, error) {
-	request := must(http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr.String()+path, strings.NewReader(body)))
+	request := must(http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr.String()+path,
+		strings.NewReader(body)))
 	if body != "" {
 		request.Method = http.MethodPost
 	}

@@ -23,7 +23,8 @@ func (s *Server) handleMonitoring(mux *http.ServeMux) {
 	})
 	mux.HandleFunc("GET /metrics", s.serveMetrics)
 	mux.HandleFunc("GET /health", s.serveHealth)
-	isRunning := func(context.Context) error { return s.store.Err() } // a node whose state differs from the others' stops
+	// A node whose state differs from the others' stops.
+	isRunning := func(context.Context) error { return s.store.Err() }
 	for path, checks := range map[string][]healthCheck{
 		"/livez":  {{"serializable_read", isRunning}},
 		"/readyz": {{"data_corruption", isRunning}, {"serializable_read", s.checkServing}, {"linearizable_read", s.checkLeader}},
@@ -34,12 +35,13 @@ func (s *Server) handleMonitoring(mux *http.ServeMux) {
 		}
 	}
 	// A learner serves everything, so this is no part of /readyz.
-	mux.HandleFunc("GET /readyz/non_learner", s.newChecksHandler(healthCheck{"non_learner", func(context.Context) error {
-		if s.isLearner() {
-			return errors.New("this node does not vote")
-		}
-		return nil
-	}}))
+	mux.HandleFunc("GET /readyz/non_learner",
+		s.newChecksHandler(healthCheck{"non_learner", func(context.Context) error {
+			if s.isLearner() {
+				return errors.New("this node does not vote")
+			}
+			return nil
+		}}))
 }
 
 func (s *Server) checkServing(context.Context) error {

@@ -16,10 +16,13 @@ import (
 )
 
 func requiresLeader(ctx context.Context) bool {
-	return slices.Contains(metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey), rpctypes.MetadataHasLeader)
+	return slices.Contains(metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey),
+		rpctypes.MetadataHasLeader)
 }
 
-func (s *Server) interceptRequest(ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (_ any, err error) {
+func (s *Server) interceptRequest(
+	ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler,
+) (_ any, err error) {
 	counters := s.metrics.methods[info.FullMethod]
 	began := counters.countStart()
 	defer func() { counters.countEnd(began, err) }()
@@ -44,7 +47,9 @@ func (s *Server) interceptRequest(ctx context.Context, request any, info *grpc.U
 	return response, s.finishRequest(ctx, err)
 }
 
-func (s *Server) interceptStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+func (s *Server) interceptStream(
+	service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler,
+) error {
 	counters := s.metrics.methods[info.FullMethod]
 	began := counters.countStart()
 	err := s.serveStream(service, s.admitStream(stream), handle)
@@ -82,8 +87,8 @@ type streamWithContext struct {
 
 func (s streamWithContext) Context() context.Context { return s.ctx }
 
-// receiveInBackground lets a handler wait for requests and for its context at once. The goroutine ends with the stream, that is
-// just after the handler.
+// receiveInBackground lets a handler wait for requests and for its context at once. The goroutine ends with the stream,
+// that is just after the handler.
 func receiveInBackground[T any](ctx context.Context, s *Server, receive func() (*T, error)) <-chan received[T] {
 	requests := make(chan received[T])
 	s.goroutines.Go(func() {

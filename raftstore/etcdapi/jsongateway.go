@@ -23,23 +23,53 @@ import (
 
 // gatewayPaths has the paths of each method below /v3.
 var gatewayPaths = map[string][]string{
-	"Range": {"kv/range"}, "Put": {"kv/put"}, "DeleteRange": {"kv/deleterange"}, "Txn": {"kv/txn"}, "Compact": {"kv/compaction"},
-	"Watch":      {"watch"},
-	"LeaseGrant": {"lease/grant"}, "LeaseKeepAlive": {"lease/keepalive"}, "LeaseRevoke": {"lease/revoke", "kv/lease/revoke"},
-	"LeaseTimeToLive": {"lease/timetolive", "kv/lease/timetolive"}, "LeaseLeases": {"lease/leases", "kv/lease/leases"},
-	"MemberList": {"cluster/member/list"}, "MemberAdd": {"cluster/member/add"}, "MemberRemove": {"cluster/member/remove"},
-	"MemberUpdate": {"cluster/member/update"}, "MemberPromote": {"cluster/member/promote"},
-	"Status": {"maintenance/status"}, "Alarm": {"maintenance/alarm"}, "Defragment": {"maintenance/defragment"},
-	"Hash": {"maintenance/hash"}, "HashKV": {"maintenance/hashkv"}, "Snapshot": {"maintenance/snapshot"},
-	"MoveLeader": {"maintenance/transfer-leadership"},
-	"AuthStatus": {"auth/status"}, "Authenticate": {"auth/authenticate"}, "AuthEnable": {"auth/enable"}, "AuthDisable": {"auth/disable"},
-	"UserAdd": {"auth/user/add"}, "UserGet": {"auth/user/get"}, "UserList": {"auth/user/list"}, "UserDelete": {"auth/user/delete"},
-	"UserChangePassword": {"auth/user/changepw"}, "UserGrantRole": {"auth/user/grant"}, "UserRevokeRole": {"auth/user/revoke"},
-	"RoleAdd": {"auth/role/add"}, "RoleGet": {"auth/role/get"}, "RoleList": {"auth/role/list"}, "RoleDelete": {"auth/role/delete"},
-	"RoleGrantPermission": {"auth/role/grant"}, "RoleRevokePermission": {"auth/role/revoke"},
-	"Lock": {"lock/lock"}, "Unlock": {"lock/unlock"},
-	"Campaign": {"election/campaign"}, "Proclaim": {"election/proclaim"}, "Leader": {"election/leader"}, "Observe": {"election/observe"},
-	"Resign": {"election/resign"},
+	"Range":                {"kv/range"},
+	"Put":                  {"kv/put"},
+	"DeleteRange":          {"kv/deleterange"},
+	"Txn":                  {"kv/txn"},
+	"Compact":              {"kv/compaction"},
+	"Watch":                {"watch"},
+	"LeaseGrant":           {"lease/grant"},
+	"LeaseKeepAlive":       {"lease/keepalive"},
+	"LeaseRevoke":          {"lease/revoke", "kv/lease/revoke"},
+	"LeaseTimeToLive":      {"lease/timetolive", "kv/lease/timetolive"},
+	"LeaseLeases":          {"lease/leases", "kv/lease/leases"},
+	"MemberList":           {"cluster/member/list"},
+	"MemberAdd":            {"cluster/member/add"},
+	"MemberRemove":         {"cluster/member/remove"},
+	"MemberUpdate":         {"cluster/member/update"},
+	"MemberPromote":        {"cluster/member/promote"},
+	"Status":               {"maintenance/status"},
+	"Alarm":                {"maintenance/alarm"},
+	"Defragment":           {"maintenance/defragment"},
+	"Hash":                 {"maintenance/hash"},
+	"HashKV":               {"maintenance/hashkv"},
+	"Snapshot":             {"maintenance/snapshot"},
+	"MoveLeader":           {"maintenance/transfer-leadership"},
+	"AuthStatus":           {"auth/status"},
+	"Authenticate":         {"auth/authenticate"},
+	"AuthEnable":           {"auth/enable"},
+	"AuthDisable":          {"auth/disable"},
+	"UserAdd":              {"auth/user/add"},
+	"UserGet":              {"auth/user/get"},
+	"UserList":             {"auth/user/list"},
+	"UserDelete":           {"auth/user/delete"},
+	"UserChangePassword":   {"auth/user/changepw"},
+	"UserGrantRole":        {"auth/user/grant"},
+	"UserRevokeRole":       {"auth/user/revoke"},
+	"RoleAdd":              {"auth/role/add"},
+	"RoleGet":              {"auth/role/get"},
+	"RoleList":             {"auth/role/list"},
+	"RoleDelete":           {"auth/role/delete"},
+	"RoleGrantPermission":  {"auth/role/grant"},
+	"RoleRevokePermission": {"auth/role/revoke"},
+	"Lock":                 {"lock/lock"},
+	"Unlock":               {"lock/unlock"},
+	"Campaign":             {"election/campaign"},
+	"Proclaim":             {"election/proclaim"},
+	"Leader":               {"election/leader"},
+	"Observe":              {"election/observe"},
+	"Resign":               {"election/resign"},
 }
 
 // newJSONGateway calls the gRPC services directly, with their messages in JSON.
@@ -147,7 +177,8 @@ func (s *jsonStream) receiveOnlyRequest(message any) error {
 	if err := s.RecvMsg(message); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	// Only at the end of the body does net/http begin to notice that a client has left, such as one that waits for a lock.
+	// Only at the end of the body does net/http begin to notice that a client has left, such as one that waits for a
+	// lock.
 	_, _ = io.Copy(io.Discard, s.body)
 	_ = s.control.SetReadDeadline(time.Time{})
 	return nil
@@ -170,8 +201,8 @@ func (s *jsonStream) writeMessage(field string, message proto.Message) error {
 	return err
 }
 
-// encode returns the only copy that waits for a client that does not read. It makes several more on the way, so the watchers of a
-// large value take turns.
+// encode returns the only copy that waits for a client that does not read. It makes several more on the way, so the
+// watchers of a large value take turns.
 func (s *jsonStream) encode(field string, message proto.Message) ([]byte, error) {
 	if hasLargeEvents(message) {
 		s.encoders <- struct{}{}
@@ -190,10 +221,16 @@ func (s *jsonStream) encode(field string, message proto.Message) ([]byte, error)
 }
 
 var httpStatuses = map[codes.Code]int{
-	codes.InvalidArgument: http.StatusBadRequest, codes.FailedPrecondition: http.StatusBadRequest, codes.OutOfRange: http.StatusBadRequest,
-	codes.NotFound: http.StatusNotFound, codes.PermissionDenied: http.StatusForbidden, codes.ResourceExhausted: http.StatusTooManyRequests,
-	codes.Unimplemented: http.StatusNotImplemented, codes.Unavailable: http.StatusServiceUnavailable,
-	codes.DeadlineExceeded: http.StatusGatewayTimeout, codes.Unauthenticated: http.StatusUnauthorized,
+	codes.InvalidArgument:    http.StatusBadRequest,
+	codes.FailedPrecondition: http.StatusBadRequest,
+	codes.OutOfRange:         http.StatusBadRequest,
+	codes.NotFound:           http.StatusNotFound,
+	codes.PermissionDenied:   http.StatusForbidden,
+	codes.ResourceExhausted:  http.StatusTooManyRequests,
+	codes.Unimplemented:      http.StatusNotImplemented,
+	codes.Unavailable:        http.StatusServiceUnavailable,
+	codes.DeadlineExceeded:   http.StatusGatewayTimeout,
+	codes.Unauthenticated:    http.StatusUnauthorized,
 }
 
 func (s *jsonStream) finishResponse(err error) {

@@ -22,7 +22,8 @@ type kvService struct {
 	*Server
 }
 
-// toRange converts etcd's form: no end means one key, and the end "\x00" means none. It leaves out the server's own rows.
+// toRange converts etcd's form: no end means one key, and the end "\x00" means none. It leaves out the server's own
+// rows.
 func toRange(key, end []byte) raftstore.Range {
 	r := raftstore.Range{From: string(key), To: string(end)}
 	switch r.To {
@@ -38,11 +39,16 @@ func singleKey(key string) raftstore.Range { return raftstore.Range{From: key, T
 
 var (
 	sortTargets = map[pb.RangeRequest_SortTarget]raftstore.SortBy{
-		pb.RangeRequest_KEY: raftstore.ByKey, pb.RangeRequest_VERSION: raftstore.ByVersion, pb.RangeRequest_CREATE: raftstore.ByCreate,
-		pb.RangeRequest_MOD: raftstore.ByMod, pb.RangeRequest_VALUE: raftstore.ByValue,
+		pb.RangeRequest_KEY:     raftstore.ByKey,
+		pb.RangeRequest_VERSION: raftstore.ByVersion,
+		pb.RangeRequest_CREATE:  raftstore.ByCreate,
+		pb.RangeRequest_MOD:     raftstore.ByMod,
+		pb.RangeRequest_VALUE:   raftstore.ByValue,
 	}
 	sortOrders = map[pb.RangeRequest_SortOrder]raftstore.Order{
-		pb.RangeRequest_NONE: raftstore.Unordered, pb.RangeRequest_ASCEND: raftstore.Ascending, pb.RangeRequest_DESCEND: raftstore.Descending,
+		pb.RangeRequest_NONE:    raftstore.Unordered,
+		pb.RangeRequest_ASCEND:  raftstore.Ascending,
+		pb.RangeRequest_DESCEND: raftstore.Descending,
 	}
 )
 
@@ -89,8 +95,15 @@ func toRangeKeyValue(r *pb.RangeRequest, kv *raftstore.KV) *mvccpb.KeyValue {
 	return out
 }
 
-func toRangeResponse(r *pb.RangeRequest, header *pb.ResponseHeader, kvs []raftstore.KV, count int, more bool) *pb.RangeResponse {
-	response := &pb.RangeResponse{Header: header, Kvs: make([]*mvccpb.KeyValue, len(kvs)), Count: int64(count), More: more}
+func toRangeResponse(
+	r *pb.RangeRequest, header *pb.ResponseHeader, kvs []raftstore.KV, count int, more bool,
+) *pb.RangeResponse {
+	response := &pb.RangeResponse{
+		Header: header,
+		Kvs:    make([]*mvccpb.KeyValue, len(kvs)),
+		Count:  int64(count),
+		More:   more,
+	}
 	for i := range kvs {
 		response.Kvs[i] = toRangeKeyValue(r, &kvs[i])
 	}
@@ -127,9 +140,11 @@ func (s kvService) admitRange(ctx context.Context, r *pb.RangeRequest) (raftstor
 	return q, err
 }
 
-// chooseRevision returns the option for a read, and the store's revision. Unless the read is serializable it asks the leader, even
-// for an old revision: the header has the newest, and the old one may have been compacted.
-func (s kvService) chooseRevision(ctx context.Context, r *pb.RangeRequest) ([]raftstore.ReadOption, raftstore.Revision, error) {
+// chooseRevision returns the option for a read, and the store's revision. Unless the read is serializable it asks the
+// leader, even for an old revision: the header has the newest, and the old one may have been compacted.
+func (s kvService) chooseRevision(
+	ctx context.Context, r *pb.RangeRequest,
+) ([]raftstore.ReadOption, raftstore.Revision, error) {
 	await := s.store.WaitReady
 	if r.Serializable {
 		await = s.awaitJoined
@@ -150,7 +165,8 @@ func (s kvService) chooseRevision(ctx context.Context, r *pb.RangeRequest) ([]ra
 // streamChunkBytes is the size from which a part of a range is sent.
 const streamChunkBytes = 512 << 10
 
-// RangeStream has the header, the count and More in its last message alone, so that merging all gives the response of Range.
+// RangeStream has the header, the count and More in its last message alone, so that merging all gives the response of
+// Range.
 func (s kvService) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingServer[pb.RangeStreamResponse]) error {
 	ctx := stream.Context()
 	q, err := s.admitRange(ctx, r)

@@ -56,11 +56,14 @@ func (s leaseService) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest)
 	return &pb.LeaseRevokeResponse{Header: s.currentHeader()}, nil
 }
 
-// keepAlivesInFlight is the number of a stream's renewals that may wait for the leader. A client with many leases sends them all at once.
+// keepAlivesInFlight is the number of a stream's renewals that may wait for the leader. A client with many leases sends
+// them all at once.
 const keepAlivesInFlight = 256
 
 // LeaseKeepAlive renews side by side, and answers in order.
-func (s leaseService) LeaseKeepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]) error {
+func (s leaseService) LeaseKeepAlive(
+	stream grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse],
+) error {
 	type renewal struct {
 		response *pb.LeaseKeepAliveResponse
 		err      error
@@ -117,7 +120,8 @@ func (s leaseService) renewLease(ctx context.Context, id raftstore.LeaseID) (*pb
 	if err := s.authorizeLease(ctx, id, raftstore.DeleteKey); err != nil {
 		return nil, err
 	}
-	// The revision is from before the renewal, so that a client cannot take a lease for alive at one where it was revoked.
+	// The revision is from before the renewal, so that a client cannot take a lease for alive at one where it was
+	// revoked.
 	response := &pb.LeaseKeepAliveResponse{Header: s.currentHeader(), ID: int64(id)}
 	switch lease, err := s.store.KeepAlive(ctx, id); {
 	case err == nil:
@@ -129,7 +133,9 @@ func (s leaseService) renewLease(ctx context.Context, id raftstore.LeaseID) (*pb
 }
 
 // LeaseTimeToLive answers TTL -1 for a lease that has ended.
-func (s leaseService) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
+func (s leaseService) LeaseTimeToLive(
+	ctx context.Context, r *pb.LeaseTimeToLiveRequest,
+) (*pb.LeaseTimeToLiveResponse, error) {
 	id := raftstore.LeaseID(r.ID)
 	if err := s.awaitJoined(ctx); err != nil {
 		return nil, err

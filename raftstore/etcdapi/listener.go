@@ -16,8 +16,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// One port serves gRPC and the JSON gateway, as etcd's does. A connection that begins with HTTP/2's preface goes to gRPC's own
-// server, which is faster than gRPC through net/http. Over TLS, HTTP/1.1 is preferred, so only gRPC clients end up with HTTP/2.
+// One port serves gRPC and the JSON gateway, as etcd's does. A connection that begins with HTTP/2's preface goes to
+// gRPC's own server, which is faster than gRPC through net/http. Over TLS, HTTP/1.1 is preferred, so only gRPC clients
+// end up with HTTP/2.
 
 const handshakeTimeout = 10 * time.Second
 
@@ -42,7 +43,8 @@ func bindListeners(cfg *Config) (bound []boundListener, err error) {
 			l.addr = netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
 		}
 		if wanted.TLS == nil && !wanted.MonitoringOnly && l.addr.IsValid() && !l.addr.Addr().IsLoopback() {
-			cfg.Logger.Warn("serving etcd's API without TLS: anyone who can reach this address can read and write everything, unless there are passwords, which can be read on the way", "address", l.addr)
+			cfg.Logger.Warn("serving etcd's API without TLS: anyone who can reach this address can read and write everything, unless there are passwords, which can be read on the way",
+				"address", l.addr)
 		}
 		bound = append(bound, l)
 	}
@@ -121,7 +123,12 @@ func (s *Server) identifyConnection(raw net.Conn, tlsConfig *tls.Config) (*clien
 	ctx, cancel := context.WithTimeout(s.ctx, handshakeTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { _ = raw.Close() })()
-	c := &clientConn{Conn: raw, raw: raw, from: &clientAddr{Addr: raw.RemoteAddr()}, unread: make([]byte, len(http2Preface))}
+	c := &clientConn{
+		Conn:   raw,
+		raw:    raw,
+		from:   &clientAddr{Addr: raw.RemoteAddr()},
+		unread: make([]byte, len(http2Preface)),
+	}
 	if tlsConfig != nil {
 		secured := tls.Server(raw, tlsConfig)
 		if err := secured.HandshakeContext(ctx); err != nil {
@@ -136,7 +143,8 @@ func (s *Server) identifyConnection(raw net.Conn, tlsConfig *tls.Config) (*clien
 		return nil, err
 	}
 	s.connections.Add(1)
-	forget := context.AfterFunc(s.ctx, func() { _ = raw.Close() }) // gRPC would wait for one that has not finished its preface
+	// gRPC would wait for one that has not finished its preface.
+	forget := context.AfterFunc(s.ctx, func() { _ = raw.Close() })
 	c.onClose = sync.OnceFunc(func() {
 		forget()
 		s.connections.Add(-1)
@@ -167,7 +175,8 @@ func (c *clientConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// Close skips TLS's close_notify, which can block for seconds if the client is gone. HTTP delimits its messages without it.
+// Close skips TLS's close_notify, which can block for seconds if the client is gone. HTTP delimits its messages without
+// it.
 func (c *clientConn) Close() error {
 	c.onClose()
 	return c.raw.Close()

@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// lockService is etcd's Lock and Election. Both keep a queue as clientv3's package concurrency does: each who waits has the key
-// name/lease, and the oldest key holds. They read and write through kvService, with the client's own rights.
+// lockService is etcd's Lock and Election. Both keep a queue as clientv3's package concurrency does: each who waits has
+// the key name/lease, and the oldest key holds. They read and write through kvService, with the client's own rights.
 type lockService struct{ kv kvService }
 
 // The methods that wait for as long as their client does.
@@ -43,18 +43,21 @@ func (s lockService) describe() (lock, election *grpc.ServiceDesc, err error) {
 	election = describeService("v3electionpb.Election", forElection, methods{
 		"Campaign": s.campaign, "Proclaim": s.proclaim, "Leader": s.leader, "Resign": s.resign,
 	})
-	election.Streams = []grpc.StreamDesc{{StreamName: "Observe", ServerStreams: true, Handler: func(_ any, stream grpc.ServerStream) error {
-		request := newMessage(forElection, "LeaderRequest")
-		if err := stream.RecvMsg(request.fields.Interface()); err != nil {
-			return err
-		}
-		return s.observe(stream.Context(), request.bytes("name"), func(header *pb.ResponseHeader, kv *mvccpb.KeyValue) error {
-			response := newMessage(forElection, "LeaderResponse")
-			response.set("header", header)
-			response.set("kv", kv)
-			return stream.SendMsg(response.fields.Interface())
-		})
-	}}}
+	election.Streams = []grpc.StreamDesc{
+		{StreamName: "Observe", ServerStreams: true, Handler: func(_ any, stream grpc.ServerStream) error {
+			request := newMessage(forElection, "LeaderRequest")
+			if err := stream.RecvMsg(request.fields.Interface()); err != nil {
+				return err
+			}
+			return s.observe(stream.Context(), request.bytes("name"),
+				func(header *pb.ResponseHeader, kv *mvccpb.KeyValue) error {
+					response := newMessage(forElection, "LeaderResponse")
+					response.set("header", header)
+					response.set("kv", kv)
+					return stream.SendMsg(response.fields.Interface())
+				})
+		}},
+	}
 	return lock, election, nil
 }
 
@@ -148,7 +151,9 @@ func rangeRequestOp(r *pb.RangeRequest) *pb.RequestOp {
 
 func ifCreatedAt(key []byte, revision int64, then ...*pb.RequestOp) *pb.TxnRequest {
 	return &pb.TxnRequest{
-		Compare: []*pb.Compare{{Key: key, Target: pb.Compare_CREATE, TargetUnion: &pb.Compare_CreateRevision{CreateRevision: revision}}},
+		Compare: []*pb.Compare{
+			{Key: key, Target: pb.Compare_CREATE, TargetUnion: &pb.Compare_CreateRevision{CreateRevision: revision}},
+		},
 		Success: then,
 	}
 }
@@ -158,9 +163,11 @@ func (s lockService) leaveQueue(ctx context.Context, key []byte, created int64) 
 	return s.kv.Txn(ctx, ifCreatedAt(key, created, &pb.RequestOp{Request: deletion}))
 }
 
-// acquire returns the client's key once it is the oldest. A client that gives up leaves the queue. When the server stops the key
-// stays, so that its client keeps its place by asking another node with the same lease.
-func (s lockService) acquire(ctx context.Context, name []byte, lease int64, value []byte, setsValue bool) (*mvccpb.KeyValue, *pb.ResponseHeader, error) {
+// acquire returns the client's key once it is the oldest. A client that gives up leaves the queue. When the server
+// stops the key stays, so that its client keeps its place by asking another node with the same lease.
+func (s lockService) acquire(
+	ctx context.Context, name []byte, lease int64, value []byte, setsValue bool,
+) (*mvccpb.KeyValue, *pb.ResponseHeader, error) {
 	// These writes go on without the client, which would otherwise leave a key behind that nobody knows of.
 	detach := func() (context.Context, func()) {
 		detached, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.kv.cfg.RequestTimeout)
@@ -173,7 +180,8 @@ func (s lockService) acquire(ctx context.Context, name []byte, lease int64, valu
 	if err != nil {
 		return nil, nil, err
 	}
-	header, err := s.awaitTurn(ctx, name, own, &isWaiting) // a holder that asks again does not lose the lock by giving up
+	// A holder that asks again does not lose the lock by giving up.
+	header, err := s.awaitTurn(ctx, name, own, &isWaiting)
 	if err != nil && isWaiting && s.kv.ctx.Err() == nil {
 		leaving, cancel := detach()
 		defer cancel()
@@ -182,20 +190,30 @@ func (s lockService) acquire(ctx context.Context, name []byte, lease int64, valu
 	return own, header, err
 }
 
-func (s lockService) joinQueue(ctx context.Context, name []byte, lease int64, value []byte, setsValue bool) (_ *mvccpb.KeyValue, isNew bool, _ error) {
+func (s lockService) joinQueue(
+	ctx context.Context, name []byte, lease int64, value []byte, setsValue bool,
+) (_ *mvccpb.KeyValue, isNew bool, _ error) {
 	if lease == 0 {
-		granted, err := leaseService{Server: s.kv.Server}.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: defaultLockSeconds})
+		granted, err := leaseService{Server: s.kv.Server}.LeaseGrant(ctx, &pb.LeaseGrantRequest{
+			TTL: defaultLockSeconds,
+		})
 		if err != nil {
 			return nil, false, err
 		}
 		lease = granted.ID
 	}
 	key := fmt.Appendf(nil, "%s/%x", name, lease)
-	put, get := putRequestOp(&pb.PutRequest{Key: key, Value: value, Lease: lease}), rangeRequestOp(&pb.RangeRequest{Key: key})
+	put := putRequestOp(&pb.PutRequest{Key: key, Value: value, Lease: lease})
+	get := rangeRequestOp(&pb.RangeRequest{Key: key})
 	join := ifCreatedAt(key, 0, put, get)
 	join.Failure = []*pb.RequestOp{get}
 	if setsValue {
-		differs := &pb.Compare{Key: key, Target: pb.Compare_VALUE, Result: pb.Compare_NOT_EQUAL, TargetUnion: &pb.Compare_Value{Value: value}}
+		differs := &pb.Compare{
+			Key:         key,
+			Target:      pb.Compare_VALUE,
+			Result:      pb.Compare_NOT_EQUAL,
+			TargetUnion: &pb.Compare_Value{Value: value},
+		}
 		update := &pb.TxnRequest{Compare: []*pb.Compare{differs}, Success: []*pb.RequestOp{put}}
 		join.Failure = []*pb.RequestOp{{Request: &pb.RequestOp_RequestTxn{RequestTxn: update}}, get}
 	}
@@ -207,9 +225,13 @@ func (s lockService) joinQueue(ctx context.Context, name []byte, lease int64, va
 }
 
 // awaitTurn reads and watches only the key just ahead, so that a release wakes one.
-func (s lockService) awaitTurn(ctx context.Context, name []byte, own *mvccpb.KeyValue, isWaiting *bool) (*pb.ResponseHeader, error) {
+func (s lockService) awaitTurn(
+	ctx context.Context, name []byte, own *mvccpb.KeyValue, isWaiting *bool,
+) (*pb.ResponseHeader, error) {
 	justAhead := firstInQueue(name)
-	justAhead.SortOrder, justAhead.MaxCreateRevision, justAhead.KeysOnly = pb.RangeRequest_DESCEND, own.CreateRevision-1, true
+	justAhead.SortOrder = pb.RangeRequest_DESCEND
+	justAhead.MaxCreateRevision = own.CreateRevision - 1
+	justAhead.KeysOnly = true
 	for {
 		queue, err := s.kv.Range(ctx, justAhead)
 		if err != nil {
@@ -217,7 +239,8 @@ func (s lockService) awaitTurn(ctx context.Context, name []byte, own *mvccpb.Key
 		}
 		// That read has brought the replica up to date, and a key that is still there was there then.
 		isQueued, err := s.kv.store.Holds(ctx,
-			[]raftstore.Cond{{Key: string(own.Key), Field: raftstore.Create, Number: uint64(own.CreateRevision)}}, raftstore.Local())
+			[]raftstore.Cond{{Key: string(own.Key), Field: raftstore.Create, Number: uint64(own.CreateRevision)}},
+			raftstore.Local())
 		switch {
 		case errors.As(err, new(*raftstore.CompactedError)):
 			continue
@@ -229,7 +252,8 @@ func (s lockService) awaitTurn(ctx context.Context, name []byte, own *mvccpb.Key
 			return queue.Header, nil
 		}
 		*isWaiting = true
-		for batch, err := range s.kv.store.History(ctx, toRange(queue.Kvs[0].Key, nil), uint64(queue.Header.Revision)+1, raftstore.NoPuts()) {
+		for batch, err := range s.kv.store.History(ctx, toRange(queue.Kvs[0].Key, nil), uint64(queue.Header.Revision)+1,
+			raftstore.NoPuts()) {
 			if err != nil && !errors.As(err, new(*raftstore.CompactedError)) {
 				return nil, err
 			} else if len(batch.Changes) > 0 {
@@ -240,7 +264,9 @@ func (s lockService) awaitTurn(ctx context.Context, name []byte, own *mvccpb.Key
 }
 
 // observe sends the leader, and then each new leader and each value that one proclaims.
-func (s lockService) observe(ctx context.Context, name []byte, send func(*pb.ResponseHeader, *mvccpb.KeyValue) error) error {
+func (s lockService) observe(
+	ctx context.Context, name []byte, send func(*pb.ResponseHeader, *mvccpb.KeyValue) error,
+) error {
 	first := firstInQueue(name)
 	var leader *mvccpb.KeyValue
 	look := func(at raftstore.Revision) (raftstore.Revision, error) {

@@ -15,8 +15,8 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 )
 
-// The generated code of the Lock and Election services is in the module of etcd's server. A copy would register the same names,
-// which panics in a program that links both. So their messages are described here, and registered nowhere.
+// The generated code of the Lock and Election services is in the module of etcd's server. A copy would register the
+// same names, which panics in a program that links both. So their messages are described here, and registered nowhere.
 
 const headerField = "header:etcdserverpb.ResponseHeader"
 
@@ -27,11 +27,15 @@ var (
 		"UnlockRequest": "key:bytes", "UnlockResponse": headerField,
 	}
 	electionMessages = map[string]string{
-		"LeaderKey":       "name:bytes key:bytes rev:int64 lease:int64",
-		"CampaignRequest": "name:bytes lease:int64 value:bytes", "CampaignResponse": headerField + " leader:v3electionpb.LeaderKey",
-		"ProclaimRequest": "leader:v3electionpb.LeaderKey value:bytes", "ProclaimResponse": headerField,
-		"LeaderRequest": "name:bytes", "LeaderResponse": headerField + " kv:mvccpb.KeyValue",
-		"ResignRequest": "leader:v3electionpb.LeaderKey", "ResignResponse": headerField,
+		"LeaderKey":        "name:bytes key:bytes rev:int64 lease:int64",
+		"CampaignRequest":  "name:bytes lease:int64 value:bytes",
+		"CampaignResponse": headerField + " leader:v3electionpb.LeaderKey",
+		"ProclaimRequest":  "leader:v3electionpb.LeaderKey value:bytes",
+		"ProclaimResponse": headerField,
+		"LeaderRequest":    "name:bytes",
+		"LeaderResponse":   headerField + " kv:mvccpb.KeyValue",
+		"ResignRequest":    "leader:v3electionpb.LeaderKey",
+		"ResignResponse":   headerField,
 	}
 )
 
@@ -91,11 +95,17 @@ func (m message) set(name protoreflect.Name, value any) {
 }
 
 // describeService takes for each method a function that fills in the response.
-func describeService(name string, all protoreflect.MessageDescriptors, methods map[string]func(ctx context.Context, request, response message) error) *grpc.ServiceDesc {
+func describeService(
+	name string,
+	all protoreflect.MessageDescriptors,
+	methods map[string]func(ctx context.Context, request, response message) error,
+) *grpc.ServiceDesc {
 	service := &grpc.ServiceDesc{ServiceName: name, HandlerType: (*any)(nil)}
 	for method, serve := range methods {
 		info := &grpc.UnaryServerInfo{FullMethod: "/" + name + "/" + method}
-		handle := func(_ any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
+		handle := func(
+			_ any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor,
+		) (any, error) {
 			request, response := newMessage(all, method+"Request"), newMessage(all, method+"Response")
 			if err := decode(request.fields.Interface()); err != nil {
 				return nil, err

@@ -23,7 +23,9 @@ func TestLockIsHeldInTurn(t *testing.T) {
 			answer := make(chan string, 1)
 			go func() {
 				defer close(answer)
-				if response, err := l.request(ctx, s.Addr(), "/v3/lock/lock", "", fmt.Sprintf(`{"name":"YQ==","lease":%d}`, lease)); err == nil {
+				response, err := l.request(ctx, s.Addr(), "/v3/lock/lock",
+					"", fmt.Sprintf(`{"name":"YQ==","lease":%d}`, lease))
+				if err == nil {
 					defer response.Body.Close()
 					answer <- string(must(io.ReadAll(response.Body)))
 				}
@@ -52,7 +54,8 @@ func TestLockIsHeldInTurn(t *testing.T) {
 			l.Error("the first does not hold the lock alone")
 		}
 		l.expectAnswer(s.Addr(), "/v3/lock/unlock", "", `{"key":"YS9h"}`, `^200 `)
-		if a, b := <-expired, <-last; !strings.Contains(a, "session is expired") || !strings.Contains(b, `"key":"YS9k"`) {
+		a, b := <-expired, <-last
+		if !strings.Contains(a, "session is expired") || !strings.Contains(b, `"key":"YS9k"`) {
 			l.Error(a, b)
 		}
 
@@ -72,7 +75,8 @@ func TestElectionIsObserved(t *testing.T) {
 		s := l.serve("n0", etcdapi.Config{})
 		const name = `{"name":"Yg=="}`
 		l.expectAnswer(s.Addr(), "/v3/election/leader", "", name, `election: no leader`)
-		leader := l.expectAnswer(s.Addr(), "/v3/election/campaign", "", `{"name":"Yg==","value":"MQ=="}`, `"leader":{[^}]*}`)[0]
+		leader := l.expectAnswer(s.Addr(), "/v3/election/campaign", "", `{"name":"Yg==","value":"MQ=="}`,
+			`"leader":{[^}]*}`)[0]
 		observed := must(l.request(l.ctx, s.Addr(), "/v3/election/observe", "", name))
 		defer observed.Body.Close()
 		elected := make(chan []string)

@@ -23,9 +23,18 @@ func (s maintenanceService) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	}
 	stats := s.store.Stats()
 	response := &pb.StatusResponse{
-		Header: s.newHeader(stats.Revision), Version: Version, StorageVersion: clusterVersion, IsLearner: s.isLearner(),
-		DbSize: stats.Size, DbSizeInUse: stats.Size, DbSizeQuota: stats.Quota, DowngradeInfo: &pb.DowngradeInfo{},
-		Leader: numericID(stats.Leader), RaftTerm: stats.Term, RaftIndex: max(stats.Commit, stats.Applied), RaftAppliedIndex: stats.Applied,
+		Header:           s.newHeader(stats.Revision),
+		Version:          Version,
+		StorageVersion:   clusterVersion,
+		IsLearner:        s.isLearner(),
+		DbSize:           stats.Size,
+		DbSizeInUse:      stats.Size,
+		DbSizeQuota:      stats.Quota,
+		DowngradeInfo:    &pb.DowngradeInfo{},
+		Leader:           numericID(stats.Leader),
+		RaftTerm:         stats.Term,
+		RaftIndex:        max(stats.Commit, stats.Applied),
+		RaftAppliedIndex: stats.Applied,
 	}
 	if stats.Leader == "" {
 		response.Errors = append(response.Errors, rpctypes.ErrNoLeader.Error())
@@ -67,13 +76,15 @@ func (s maintenanceService) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 	return response, nil
 }
 
-// Defragment succeeds, so that scheduled jobs go on working. Its response has no field to say more in, so the header does.
+// Defragment succeeds, so that scheduled jobs go on working. Its response has no field to say more in, so the header
+// does.
 func (s maintenanceService) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
 	if err := s.authorizeInspection(ctx); err != nil {
 		return nil, err
 	}
 	s.cfg.Logger.Info("Defragment has done nothing: the store gives space back by itself")
-	_ = grpc.SetHeader(ctx, metadata.Pairs("etcdapi-notice", "nothing was done: the store gives space back by itself")) // not for JSON
+	// Not for JSON.
+	_ = grpc.SetHeader(ctx, metadata.Pairs("etcdapi-notice", "nothing was done: the store gives space back by itself"))
 	return &pb.DefragmentResponse{Header: s.currentHeader()}, nil
 }
 
@@ -90,7 +101,12 @@ func (s maintenanceService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 		at = uint64(r.Revision)
 	}
 	hash, _, err := s.store.Hash(ctx, at)
-	response := &pb.HashKVResponse{Header: s.newHeader(stats.Revision), Hash: uint32(hash), HashRevision: int64(at), CompactRevision: int64(stats.Oldest)}
+	response := &pb.HashKVResponse{
+		Header:          s.newHeader(stats.Revision),
+		Hash:            uint32(hash),
+		HashRevision:    int64(at),
+		CompactRevision: int64(stats.Oldest),
+	}
 	if stats.Oldest == 0 {
 		response.CompactRevision = -1
 	}

@@ -23,8 +23,9 @@ type clusterService struct {
 	*Server
 }
 
-// announcements is the row of the members that MemberAdd has announced, by the host and port of their peer URL. Nodes join by
-// themselves; the row lets the tools that are made for etcd see the member before it starts, and go on using the ID that they got.
+// announcements is the row of the members that MemberAdd has announced, by the host and port of their peer URL. Nodes
+// join by themselves; the row lets the tools that are made for etcd see the member before it starts, and go on using
+// the ID that they got.
 type announcements map[string]announcement
 
 type announcement struct {
@@ -37,7 +38,9 @@ var errNotStarted = errors.New("etcdapi: the member has not started")
 
 func (s *Server) isLearner() bool {
 	own := s.status.Load().member
-	return slices.ContainsFunc(s.store.Peers(), func(p raftstore.Peer) bool { return p.Learner && numericID(p.Name) == own })
+	return slices.ContainsFunc(s.store.Peers(), func(p raftstore.Peer) bool {
+		return p.Learner && numericID(p.Name) == own
+	})
 }
 
 func (s *Server) localAnnouncements(ctx context.Context) announcements {
@@ -52,7 +55,11 @@ func (s *Server) listMembers(ctx context.Context) (members []*pb.Member) {
 	announced := s.localAnnouncements(ctx)
 	for _, p := range s.store.Peers() {
 		member := &pb.Member{
-			ID: numericID(p.Name), Name: p.Name, IsLearner: p.Learner, PeerURLs: []string{"tcp://" + p.Host}, ClientURLs: s.clientURLsOf(p),
+			ID:         numericID(p.Name),
+			Name:       p.Name,
+			IsLearner:  p.Learner,
+			PeerURLs:   []string{"tcp://" + p.Host},
+			ClientURLs: s.clientURLsOf(p),
 		}
 		if a, ok := announced[p.Host]; ok {
 			member.PeerURLs = a.PeerURLs
@@ -74,7 +81,8 @@ func (a announcement) toMember() *pb.Member {
 func hostOfPeerURLs(urls []string) (host string, err error) {
 	for _, text := range urls {
 		u, err := url.Parse(text)
-		if err != nil || !slices.Contains([]string{"http", "https", "tcp"}, u.Scheme) || u.Port() == "" || u.Path != "" {
+		if err != nil || !slices.Contains([]string{"http", "https", "tcp"}, u.Scheme) || u.Port() == "" ||
+			u.Path != "" {
 			return "", rpctypes.ErrGRPCMemberBadURLs
 		}
 		if host == "" && u.Hostname() == "localhost" {
@@ -110,7 +118,8 @@ func (s *Server) clientURLsOf(p raftstore.Peer) []string {
 	return []string{scheme + net.JoinHostPort(host, strconv.Itoa(int(addr.Port())))}
 }
 
-// findMemberToChange is for administrators. A member that has only been announced comes with its Host and errNotStarted.
+// findMemberToChange is for administrators. A member that has only been announced comes with its Host and
+// errNotStarted.
 func (s *Server) findMemberToChange(ctx context.Context, id uint64) (raftstore.Peer, error) {
 	if err := s.authorizeAdministrator(ctx); err != nil {
 		return raftstore.Peer{}, err
@@ -141,7 +150,8 @@ func (s clusterService) MemberList(ctx context.Context, r *pb.MemberListRequest)
 
 func (s clusterService) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*pb.MemberRemoveResponse, error) {
 	member, err := s.findMemberToChange(ctx, r.ID)
-	if err == nil || errors.Is(err, errNotStarted) { // first, since a node that removes itself can write nothing afterwards
+	if err == nil || errors.Is(err, errNotStarted) {
+		// First, since a node that removes itself can write nothing afterwards.
 		err = updateRow(ctx, s.store, membersKey, func(announced *announcements) error {
 			delete(*announced, member.Host)
 			return nil
@@ -156,8 +166,11 @@ func (s clusterService) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequ
 	return &pb.MemberRemoveResponse{Header: s.newHeader(0), Members: s.listMembers(ctx)}, err
 }
 
-// MemberPromote waits for the store, which promotes a learner by itself once it has kept up for a while, if there is a vote to give.
-func (s clusterService) MemberPromote(ctx context.Context, r *pb.MemberPromoteRequest) (*pb.MemberPromoteResponse, error) {
+// MemberPromote waits for the store, which promotes a learner by itself once it has kept up for a while, if there is a
+// vote to give.
+func (s clusterService) MemberPromote(
+	ctx context.Context, r *pb.MemberPromoteRequest,
+) (*pb.MemberPromoteResponse, error) {
 	member, err := s.findMemberToChange(ctx, r.ID)
 	if errors.Is(err, errNotStarted) {
 		return nil, rpctypes.ErrGRPCLearnerNotReady
@@ -191,7 +204,8 @@ func (s clusterService) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (
 	}
 	added := announcement{ID: rand.Uint64() | 1<<63, PeerURLs: r.PeerURLs, IsLearner: r.IsLearner}
 	err = updateRow(ctx, s.store, membersKey, func(announced *announcements) error {
-		if _, exists := (*announced)[host]; exists || slices.ContainsFunc(s.store.Peers(), func(p raftstore.Peer) bool { return p.Host == host }) {
+		_, exists := (*announced)[host]
+		if exists || slices.ContainsFunc(s.store.Peers(), func(p raftstore.Peer) bool { return p.Host == host }) {
 			return rpctypes.ErrGRPCPeerURLExist
 		}
 		if *announced == nil {
@@ -214,7 +228,9 @@ func (s clusterService) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequ
 	case err != nil && !errors.Is(err, errNotStarted):
 		return nil, err
 	case member.Host != host:
-		return nil, notOffered("a member's address is not set from outside: restart the member at the new one, and it tells the others")
+		return nil, notOffered(
+			"a member's address is not set from outside: restart the member at the new one, and it tells the others",
+		)
 	}
 	return &pb.MemberUpdateResponse{Header: s.newHeader(0), Members: s.listMembers(ctx)}, nil
 }

@@ -32,7 +32,8 @@ type serverMetrics struct {
 // latencyBounds are the buckets of etcd's grpc_server_handling_seconds.
 var latencyBounds = [...]time.Duration{
 	5 * time.Millisecond, 10 * time.Millisecond, 25 * time.Millisecond, 50 * time.Millisecond, 100 * time.Millisecond,
-	250 * time.Millisecond, 500 * time.Millisecond, time.Second, 2500 * time.Millisecond, 5 * time.Second, 10 * time.Second,
+	250 * time.Millisecond, 500 * time.Millisecond, time.Second, 2500 * time.Millisecond, 5 * time.Second,
+	10 * time.Second,
 }
 
 type methodMetrics struct {
@@ -97,31 +98,40 @@ func (s *Server) serveMetrics(w http.ResponseWriter, _ *http.Request) {
 	var e exposition
 	node, own, m := s.store.Stats(), s.Stats(), &s.metrics
 	const gauge, counter = "gauge", "counter"
-	e.addMetric(fmt.Sprintf("etcd_server_version{server_version=%q}", Version), gauge, 1, "The version of etcd whose API is served.")
-	e.addMetric(fmt.Sprintf("etcd_cluster_version{cluster_version=%q}", strings.TrimSuffix(clusterVersion, ".0")), gauge, 1, "Its major and minor version.")
+	e.addMetric(fmt.Sprintf("etcd_server_version{server_version=%q}", Version), gauge, 1,
+		"The version of etcd whose API is served.")
+	e.addMetric(fmt.Sprintf("etcd_cluster_version{cluster_version=%q}", strings.TrimSuffix(clusterVersion, ".0")),
+		gauge, 1, "Its major and minor version.")
 	e.addMetric(fmt.Sprintf(`etcd_server_id{server_id="%x"}`, numericID(node.Name)), gauge, 1, "The member's ID.")
 	e.addMetric("etcd_server_has_leader", gauge, node.Leader != "", "1 if a leader is known.")
 	e.addMetric("etcd_server_is_leader", gauge, node.Leading, "1 if this node leads.")
 	e.addMetric("etcd_server_is_learner", gauge, s.isLearner(), "1 if this node does not vote.")
-	e.addMetric("etcd_server_leader_changes_seen_total", counter, m.leaderChanges.Load(), "Terms with a leader, sampled four times a second.")
-	e.addMetric("etcd_server_proposals_committed_total", gauge, max(node.Commit, node.Applied), "Index of the last committed log entry, which may hold many writes.")
+	e.addMetric("etcd_server_leader_changes_seen_total", counter, m.leaderChanges.Load(),
+		"Terms with a leader, sampled four times a second.")
+	e.addMetric("etcd_server_proposals_committed_total", gauge, max(node.Commit, node.Applied),
+		"Index of the last committed log entry, which may hold many writes.")
 	e.addMetric("etcd_server_proposals_applied_total", gauge, node.Applied, "Index of the last applied log entry.")
 	e.addMetric("etcd_server_proposals_pending", gauge, node.QueuedOps, "Writes that wait to be sent to the leader.")
-	e.addMetric("etcd_server_proposals_failed_total", counter, node.Unknown, "Writes that ended with an unknown outcome.")
+	e.addMetric("etcd_server_proposals_failed_total", counter, node.Unknown,
+		"Writes that ended with an unknown outcome.")
 	e.addMetric("etcd_server_health_success", counter, m.healthy.Load(), "Good answers of /health.")
 	e.addMetric("etcd_server_health_failures", counter, m.unhealthy.Load(), "Bad answers of /health.")
 	if node.Quota > 0 { // alerts divide by it
 		e.addMetric("etcd_server_quota_backend_bytes", gauge, node.Quota, "The size above which puts are refused.")
 	}
-	e.addMetric("etcd_mvcc_db_total_size_in_bytes", gauge, node.Size, "Keys, values and history, as they count against the quota.")
-	e.addMetric("etcd_mvcc_db_total_size_in_use_in_bytes", gauge, node.Size, "The same: there is nothing to defragment.")
+	e.addMetric("etcd_mvcc_db_total_size_in_bytes", gauge, node.Size,
+		"Keys, values and history, as they count against the quota.")
+	e.addMetric("etcd_mvcc_db_total_size_in_use_in_bytes", gauge, node.Size,
+		"The same: there is nothing to defragment.")
 	e.addMetric("etcd_debugging_mvcc_keys_total", gauge, node.Keys, "Keys in the store.")
 	e.addMetric("etcd_debugging_mvcc_current_revision", gauge, node.Revision, "The revision of the local replica.")
 	e.addMetric("etcd_debugging_mvcc_compact_revision", gauge, node.Oldest, "The oldest revision that can be read.")
 	e.addMetric("etcd_debugging_mvcc_watcher_total", gauge, own.Watches, "Watches on this server.")
 	e.addMetric("etcd_debugging_mvcc_events_total", counter, own.Events, "Events queued for them.")
-	e.addMetric("etcd_network_client_grpc_received_bytes_total", counter, m.receivedBytes.Load(), "Bytes from gRPC's clients, with HTTP/2's framing.")
-	e.addMetric("etcd_network_client_grpc_sent_bytes_total", counter, m.sentBytes.Load(), "Bytes to gRPC's clients, with HTTP/2's framing.")
+	e.addMetric("etcd_network_client_grpc_received_bytes_total", counter, m.receivedBytes.Load(),
+		"Bytes from gRPC's clients, with HTTP/2's framing.")
+	e.addMetric("etcd_network_client_grpc_sent_bytes_total", counter, m.sentBytes.Load(),
+		"Bytes to gRPC's clients, with HTTP/2's framing.")
 	e.addDiskAndPeers(s.store.IOStats())
 	e.addMethods(m.methods)
 	e.addProcess()
@@ -142,7 +152,8 @@ func (e *exposition) addMethods(byName map[string]*methodMetrics) {
 	}
 	e.beginFamily("grpc_server_handled_total", "counter", "Calls that have ended.")
 	for _, m := range methods {
-		for code := range m.handled { // zeros too, or a rate would miss the first failures, and a difference would be empty
+		for code := range m.handled {
+			// Zeros too, or a rate would miss the first failures, and a difference would be empty.
 			if n := m.handled[code].Load(); code == 0 || m.started.Load() > 0 {
 				fmt.Fprintf(e, "grpc_server_handled_total{grpc_code=%q,%s} %d\n", codes.Code(code), m.labels, n)
 			}
@@ -191,9 +202,13 @@ func (e *exposition) addDiskAndPeers(stats raftstore.IOStats) {
 			fmt.Fprintf(e, "%s{%s=\"%x\"} %d\n", family, label, numericID(name), value(stats.Peers[name]))
 		}
 	}
-	addCounter("etcd_network_peer_sent_bytes_total", "To", "Bytes to a peer.", func(p raftstore.PeerTraffic) uint64 { return p.SentBytes })
-	addCounter("etcd_network_peer_received_bytes_total", "From", "Bytes from a peer.", func(p raftstore.PeerTraffic) uint64 { return p.ReceivedBytes })
-	addCounter("etcd_network_peer_sent_failures_total", "To", "Heartbeats and appends that this node, as leader, could not deliver.",
+	addCounter("etcd_network_peer_sent_bytes_total", "To", "Bytes to a peer.", func(p raftstore.PeerTraffic) uint64 {
+		return p.SentBytes
+	})
+	addCounter("etcd_network_peer_received_bytes_total", "From", "Bytes from a peer.",
+		func(p raftstore.PeerTraffic) uint64 { return p.ReceivedBytes })
+	addCounter("etcd_network_peer_sent_failures_total", "To",
+		"Heartbeats and appends that this node, as leader, could not deliver.",
 		func(p raftstore.PeerTraffic) uint64 { return p.Failures })
 	const roundTrip = "etcd_network_peer_round_trip_time_seconds"
 	e.beginFamily(roundTrip, "histogram", "Round trips between the leader and a follower.")
@@ -221,7 +236,8 @@ func (e *exposition) addProcess() {
 		started, _ := numberAfter("/proc/self/stat", ")", 19)
 		e.addMetric("process_cpu_seconds_total", "counter", (user+system)/ticksPerSecond, "User and system time.")
 		if booted, ok := numberAfter("/proc/stat", "\nbtime", 0); ok {
-			e.addMetric("process_start_time_seconds", "gauge", booted+started/ticksPerSecond, "When the process began, since 1970.")
+			e.addMetric("process_start_time_seconds", "gauge", booted+started/ticksPerSecond,
+				"When the process began, since 1970.")
 		}
 	}
 	if kibibytes, ok := numberAfter("/proc/self/status", "\nVmRSS:", 0); ok {

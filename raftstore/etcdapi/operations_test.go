@@ -33,7 +33,8 @@ func TestFullStoreIsNotHealthy(t *testing.T) {
 		l.expectAnswer(s.Addr(), "/health", "", "", `^503 {"health":"false","reason":"ALARM NOSPACE"}$`)
 		l.expectAnswer(s.Addr(), "/health?exclude=NOSPACE", "", "", `^200 {"health":"true","reason":""}$`)
 		l.expectAnswer(s.Addr(), "/readyz", "", "", `^200 `) // or nobody could reach it to delete
-		l.expectAnswer(s.Addr(), "/metrics", "", "", `(?s)\netcd_server_quota_backend_bytes 100000\n.*\netcd_mvcc_db_total_size_in_bytes 200\d\d\d\n`)
+		l.expectAnswer(s.Addr(), "/metrics", "", "",
+			`(?s)\netcd_server_quota_backend_bytes 100000\n.*\netcd_mvcc_db_total_size_in_bytes 200\d\d\d\n`)
 		l.expectError("a lease", errorOf(c.LeaseGrant(l.ctx, &pb.LeaseGrantRequest{TTL: 60})), rpctypes.ErrGRPCNoSpace)
 		time.Sleep(time.Second)
 		must(c.DeleteRange(l.ctx, &pb.DeleteRangeRequest{Key: []byte("a")}))
@@ -50,7 +51,9 @@ func TestFullStoreIsNotHealthy(t *testing.T) {
 func TestProbesAndMetricsOnAPortOfTheirOwn(t *testing.T) {
 	inLab(t, 3, func(l *lab) {
 		host, _, _ := net.SplitHostPort(l.Addr("n0"))
-		s := l.serve("n0", etcdapi.Config{Listeners: []etcdapi.Listener{{Addr: host + ":2381", MonitoringOnly: true}, {Addr: host + ":4001"}}})
+		s := l.serve("n0", etcdapi.Config{
+			Listeners: []etcdapi.Listener{{Addr: host + ":2381", MonitoringOnly: true}, {Addr: host + ":4001"}},
+		})
 		c, probes, second := l.dial(s, nil), s.Addrs()[1], s.Addrs()[2]
 		l.expectAnswer(second, "/v3/kv/put", "", `{"key":"YQ=="}`, `^200 `)
 		l.expectAnswer(probes, "/v3/kv/put", "", `{"key":"YQ=="}`, `^404 `)
@@ -61,11 +64,17 @@ func TestProbesAndMetricsOnAPortOfTheirOwn(t *testing.T) {
 		l.expectAnswer(probes, "/readyz/other", "", "", `^404 `)
 		const put = `grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"`
 		wanted := []string{
-			"etcd_server_has_leader 1", "etcd_debugging_mvcc_current_revision 3", `etcd_network_client_grpc_sent_bytes_total [1-9]\d+`,
-			"grpc_server_started_total{" + put + "} 3", `grpc_server_handled_total{grpc_code="OK",` + put + "} 2",
-			`grpc_server_handled_total{grpc_code="InvalidArgument",` + put + "} 1", "grpc_server_handling_seconds_bucket{" + put + `,le="\+Inf"} 3`,
-			"raftstore_voters 3", "grpc_server_handling_seconds_bucket{" + put + `,le="0.005"} 3`,
-			`etcd_disk_wal_fsync_duration_seconds_bucket{le="0.001"} [1-9]\d*`, `etcd_disk_wal_fsync_duration_seconds_count [1-9]\d*`,
+			"etcd_server_has_leader 1",
+			"etcd_debugging_mvcc_current_revision 3",
+			`etcd_network_client_grpc_sent_bytes_total [1-9]\d+`,
+			"grpc_server_started_total{" + put + "} 3",
+			`grpc_server_handled_total{grpc_code="OK",` + put + "} 2",
+			`grpc_server_handled_total{grpc_code="InvalidArgument",` + put + "} 1",
+			"grpc_server_handling_seconds_bucket{" + put + `,le="\+Inf"} 3`,
+			"raftstore_voters 3",
+			"grpc_server_handling_seconds_bucket{" + put + `,le="0.005"} 3`,
+			`etcd_disk_wal_fsync_duration_seconds_bucket{le="0.001"} [1-9]\d*`,
+			`etcd_disk_wal_fsync_duration_seconds_count [1-9]\d*`,
 		}
 		members := must(c.MemberList(l.ctx, &pb.MemberListRequest{})).Members
 		peer := members[1]
@@ -74,13 +83,16 @@ func TestProbesAndMetricsOnAPortOfTheirOwn(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		for _, line := range []string{
-			`sent_bytes_total{To="%x"} [1-9]\d+`, `received_bytes_total{From="%x"} [1-9]\d+`, `sent_failures_total{To="%x"} \d+`,
-			`round_trip_time_seconds_bucket{To="%x",le="0.000125"} 0`, `round_trip_time_seconds_bucket{To="%x",le="0.001"} [1-9]\d*`,
+			`sent_bytes_total{To="%x"} [1-9]\d+`, `received_bytes_total{From="%x"} [1-9]\d+`,
+			`sent_failures_total{To="%x"} \d+`,
+			`round_trip_time_seconds_bucket{To="%x",le="0.000125"} 0`,
+			`round_trip_time_seconds_bucket{To="%x",le="0.001"} [1-9]\d*`,
 		} {
 			wanted = append(wanted, "etcd_network_peer_"+fmt.Sprintf(line, peer.ID))
 		}
 		if runtime.GOOS == "linux" {
-			wanted = append(wanted, `process_resident_memory_bytes [1-9].*`, `process_max_fds [1-9].*`, `process_start_time_seconds 1\..*e\+09`)
+			wanted = append(wanted, `process_resident_memory_bytes [1-9].*`, `process_max_fds [1-9].*`,
+				`process_start_time_seconds 1\..*e\+09`)
 		}
 		page := l.expectAnswer(probes, "/metrics", "", "", `(?s)^200 (.*)`)[1]
 		for _, line := range wanted {
@@ -95,7 +107,9 @@ func TestProbesAndMetricsOnAPortOfTheirOwn(t *testing.T) {
 		l.Partition([]string{"app", "n0"})
 		time.Sleep(5 * time.Second)
 		l.expectAnswer(probes, "/readyz", "", "", `(?s)^503 .*\[-\]linearizable_read failed: no leader\n`)
-		for _, path := range []string{"/livez", "/livez/serializable_read", "/readyz/serializable_read", "/readyz?exclude=linearizable_read"} {
+		for _, path := range []string{
+			"/livez", "/livez/serializable_read", "/readyz/serializable_read", "/readyz?exclude=linearizable_read",
+		} {
 			l.expectAnswer(probes, path, "", "", `^200 ok\n$`)
 		}
 		l.expectAnswer(probes, "/metrics", "", "", "\netcd_server_has_leader 0\n")
@@ -154,9 +168,12 @@ func TestMemberIsListedFromItsAnnouncementOn(t *testing.T) {
 		must(c.MemberRemove(l.ctx, &pb.MemberRemoveRequest{ID: mistaken}))
 		id := must(c.MemberAdd(l.ctx, &pb.MemberAddRequest{PeerURLs: urls})).Member.ID
 		expectSecond(fmt.Sprint(urls))
-		l.expectError("again", errorOf(c.MemberAdd(l.ctx, &pb.MemberAddRequest{PeerURLs: urls})), rpctypes.ErrGRPCPeerURLExist)
-		l.expectError("no URL", errorOf(c.MemberAdd(l.ctx, &pb.MemberAddRequest{PeerURLs: []string{"n1:1"}})), rpctypes.ErrGRPCMemberBadURLs)
-		l.expectError("too early", errorOf(c.MemberPromote(l.ctx, &pb.MemberPromoteRequest{ID: id})), rpctypes.ErrGRPCLearnerNotReady)
+		l.expectError("again", errorOf(c.MemberAdd(l.ctx, &pb.MemberAddRequest{PeerURLs: urls})),
+			rpctypes.ErrGRPCPeerURLExist)
+		l.expectError("no URL", errorOf(c.MemberAdd(l.ctx, &pb.MemberAddRequest{PeerURLs: []string{"n1:1"}})),
+			rpctypes.ErrGRPCMemberBadURLs)
+		l.expectError("too early",
+			errorOf(c.MemberPromote(l.ctx, &pb.MemberPromoteRequest{ID: id})), rpctypes.ErrGRPCLearnerNotReady)
 		l.Heal()
 		l.Ready()
 		expectSecond(fmt.Sprint("n1", urls))
@@ -198,10 +215,20 @@ func TestTxnReplacesAllKeys(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		c, all := l.connectTo("n0"), []byte{0}
 		must(c.Txn(l.ctx, &pb.TxnRequest{Success: []*pb.RequestOp{putOp("a"), putOp("b"), putOp("b\x00"), putOp("d")}}))
-		deletion := &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: all, RangeEnd: all, PrevKv: true}}
-		got := must(c.Txn(l.ctx, &pb.TxnRequest{Success: []*pb.RequestOp{{Request: deletion}, putOp("c"), putOp("b"), rangeOp(&pb.RangeRequest{Key: all, RangeEnd: all})}}))
+		deletion := &pb.RequestOp_RequestDeleteRange{
+			RequestDeleteRange: &pb.DeleteRangeRequest{Key: all, RangeEnd: all, PrevKv: true},
+		}
+		got := must(c.Txn(l.ctx, &pb.TxnRequest{
+			Success: []*pb.RequestOp{
+				{Request: deletion},
+				putOp("c"),
+				putOp("b"),
+				rangeOp(&pb.RangeRequest{Key: all, RangeEnd: all}),
+			},
+		}))
 		deleted, left := got.Responses[0].GetResponseDeleteRange(), got.Responses[3].GetResponseRange().Kvs
-		if deleted.Deleted != 4 || len(deleted.PrevKvs) != 4 || len(left) != 2 || string(left[0].Key)+string(left[1].Key) != "bc" || got.Header.Revision != 3 {
+		if deleted.Deleted != 4 || len(deleted.PrevKvs) != 4 || len(left) != 2 ||
+			string(left[0].Key)+string(left[1].Key) != "bc" || got.Header.Revision != 3 {
 			l.Error(got)
 		}
 	})

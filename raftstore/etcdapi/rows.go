@@ -13,8 +13,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// The server's own rows are at the very end of the key space. Every key from reservedFrom on begins with it, so toRange keeps
-// clients out by lowering the end of a range, and counts, limits and watches need no filter.
+// The server's own rows are at the very end of the key space. Every key from reservedFrom on begins with it, so toRange
+// keeps clients out by lowering the end of a range, and counts, limits and watches need no filter.
 var (
 	reservedFrom = strings.Repeat("\xff", 64)
 	accountsKey  = reservedFrom + "accounts"
@@ -31,7 +31,9 @@ type row[T any] struct {
 }
 
 // readRow returns the zero value and revision 0 for a row that does not exist.
-func readRow[T any](ctx context.Context, store *raftstore.Store, key string, opts ...raftstore.ReadOption) (*T, raftstore.Revision, error) {
+func readRow[T any](
+	ctx context.Context, store *raftstore.Store, key string, opts ...raftstore.ReadOption,
+) (*T, raftstore.Revision, error) {
 	var r row[T]
 	kv, err := store.Get(ctx, key, opts...)
 	for errors.As(err, new(*raftstore.CompactedError)) { // a compaction has overtaken the read
@@ -43,7 +45,8 @@ func readRow[T any](ctx context.Context, store *raftstore.Store, key string, opt
 		return nil, 0, err
 	}
 	if err = json.Unmarshal(kv.Value, &r); err == nil && r.Version != rowVersion {
-		err = fmt.Errorf("%w: it has version %d, and this program reads %d", raftstore.ErrVersion, r.Version, rowVersion)
+		err = fmt.Errorf("%w: it has version %d, and this program reads %d",
+			raftstore.ErrVersion, r.Version, rowVersion)
 	}
 	if err != nil {
 		return nil, 0, fmt.Errorf("etcdapi: reading the row of %s: %w", key[len(reservedFrom):], err)
@@ -66,7 +69,8 @@ func updateRow[T any](ctx context.Context, store *raftstore.Store, key string, c
 		if err := errors.Join(beforeErr, afterErr); err != nil || string(after) == string(before) {
 			return err
 		}
-		if _, err := store.Put(ctx, key, after, raftstore.IfRevision(revision)); !errors.Is(err, raftstore.ErrConflict) {
+		if _, err := store.Put(ctx, key, after, raftstore.IfRevision(revision)); !errors.Is(err,
+			raftstore.ErrConflict) {
 			return err
 		}
 	}

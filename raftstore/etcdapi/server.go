@@ -57,13 +57,19 @@ type Server struct {
 	metrics                             serverMetrics
 }
 
-// Open starts a server and returns once it listens. The store need not be ready. Errors: joined *clusterparts.FieldErrors for the
-// Config, or raftstore.ErrListen.
+// Open starts a server and returns once it listens. The store need not be ready. Errors: joined
+// *clusterparts.FieldErrors for the Config, or raftstore.ErrListen.
 func Open(cfg Config) (*Server, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
 	}
-	s := &Server{cfg: cfg, store: cfg.Store, users: newUserTable(cfg.Permissions), done: make(chan struct{}), health: health.NewServer()}
+	s := &Server{
+		cfg:    cfg,
+		store:  cfg.Store,
+		users:  newUserTable(cfg.Permissions),
+		done:   make(chan struct{}),
+		health: health.NewServer(),
+	}
 	s.joined, s.hashingTurns = make(chan struct{}), make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1))
 	err := errors.Join(s.addServices(), cfg.Store.RaiseTxnLimit(cfg.MaxRequestBytes+encodingSlack))
 	if err == nil {
@@ -101,10 +107,14 @@ func (s *Server) serveUntilStopped() {
 	defer close(s.done)
 	rpc := grpc.NewServer(
 		grpc.UnaryInterceptor(s.interceptRequest), grpc.StreamInterceptor(s.interceptStream),
-		grpc.MaxRecvMsgSize(s.cfg.maxMessageBytes()), grpc.WaitForHandlers(true), grpc.ConnectionTimeout(handshakeTimeout),
+		grpc.MaxRecvMsgSize(s.cfg.maxMessageBytes()), grpc.WaitForHandlers(true),
+		grpc.ConnectionTimeout(handshakeTimeout),
 		grpc.ForceServerCodecV2(newWatchCodec()),
 		grpc.NumStreamWorkers(64), // they keep their stacks, which a new goroutine would have to grow for each request
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
+			MinTime:             5 * time.Second,
+			PermitWithoutStream: true,
+		}),
 	)
 	for description, service := range s.services {
 		rpc.RegisterService(description, service)
@@ -148,8 +158,8 @@ func (s *Server) Close() error {
 	return nil
 }
 
-// Shutdown refuses new requests with etcd's "server stopped", gives those that are under way until ctx ends, and closes the server.
-// It does not wait for streams and for those who wait for a lock, whose clients go on with another node.
+// Shutdown refuses new requests with etcd's "server stopped", gives those that are under way until ctx ends, and closes
+// the server. It does not wait for streams and for those who wait for a lock, whose clients go on with another node.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.isDraining.Store(true)
 	s.health.Shutdown()

@@ -26,14 +26,25 @@ import (
 
 func TestOpenNamesEachBadField(t *testing.T) {
 	_, err := etcdapi.Open(etcdapi.Config{
-		Listen: "2379", ClientURLs: map[string]string{"n": "host:1"}, TLS: &tls.Config{}, Permissions: raftstore.Permissions{},
-		MaxTxnOps: -1, RequestTimeout: 7, ProgressInterval: 5, MaxRequestBytes: 16 << 20, PasswordCost: 3, TokenTTL: 5, Listeners: []etcdapi.Listener{{TLS: &tls.Config{}}},
+		Listen:           "2379",
+		ClientURLs:       map[string]string{"n": "host:1"},
+		TLS:              &tls.Config{},
+		Permissions:      raftstore.Permissions{},
+		MaxTxnOps:        -1,
+		RequestTimeout:   7,
+		ProgressInterval: 5,
+		MaxRequestBytes:  16 << 20,
+		PasswordCost:     3,
+		TokenTTL:         5,
+		Listeners:        []etcdapi.Listener{{TLS: &tls.Config{}}},
 	})
 	for _, path := range []string{
-		"Store", "Listen", "ClientURLs[n]", "TLS", "Permissions", "MaxTxnOps", "RequestTimeout", "ProgressInterval", "PasswordCost", "TokenTTL",
+		"Store", "Listen", "ClientURLs[n]", "TLS", "Permissions", "MaxTxnOps", "RequestTimeout", "ProgressInterval",
+		"PasswordCost", "TokenTTL",
 		"MaxRequestBytes", "Listeners[0].Addr", "Listeners[0].TLS",
 	} {
-		if !errors.As(err, new(*clusterparts.FieldError)) || !strings.Contains(err.Error(), "etcdapi.Config: "+path+": ") {
+		if !errors.As(err, new(*clusterparts.FieldError)) ||
+			!strings.Contains(err.Error(), "etcdapi.Config: "+path+": ") {
 			t.Errorf("%s is not named in %v", path, err)
 		}
 	}
@@ -62,7 +73,8 @@ func TestServerStopsWithItsStoreAndLeavesNothing(t *testing.T) {
 		if stats := s.Stats(); stats.Connections+stats.Streams+stats.Watches > 0 || time.Since(began) > time.Second {
 			l.Errorf("after %v: %+v", time.Since(began), stats)
 		}
-		if err := errorOf(watch.Recv()); status.Code(err) != codes.Unavailable || errors.Is(err, rpctypes.ErrGRPCNoLeader) {
+		if err := errorOf(watch.Recv()); status.Code(err) != codes.Unavailable ||
+			errors.Is(err, rpctypes.ErrGRPCNoLeader) {
 			l.Errorf("the watch ended with %v, after which clients do not go on", err)
 		}
 	})
@@ -82,25 +94,31 @@ func TestShutdownLetsAWriteFinish(t *testing.T) {
 func TestWithoutALeader(t *testing.T) {
 	inLab(t, 3, func(l *lab) {
 		c, key := l.connectTo("n0"), []byte("k")
-		health, required := healthpb.NewHealthClient(c.conn), metadata.AppendToOutgoingContext(l.ctx, "hasleader", "true")
+		health := healthpb.NewHealthClient(c.conn)
+		required := metadata.AppendToOutgoingContext(l.ctx, "hasleader", "true")
 		must(c.Put(required, &pb.PutRequest{Key: key}))
 		watch := must(c.Watch(required))
-		if got := must(health.Check(l.ctx, &healthpb.HealthCheckRequest{})).Status; got != healthpb.HealthCheckResponse_SERVING {
+		got := must(health.Check(l.ctx, &healthpb.HealthCheckRequest{})).Status
+		if got != healthpb.HealthCheckResponse_SERVING {
 			l.Error(got)
 		}
 		l.Partition([]string{"app", "n0"})
 		l.expectError("a watch that requires one", errorOf(watch.Recv()), rpctypes.ErrGRPCNoLeader)
 		l.expectError("a new one", errorOf(must(c.Watch(required)).Recv()), rpctypes.ErrGRPCNoLeader)
-		l.expectError("a put that requires one", errorOf(c.Put(required, &pb.PutRequest{Key: key})), rpctypes.ErrGRPCNoLeader)
+		l.expectError("a put that requires one",
+			errorOf(c.Put(required, &pb.PutRequest{Key: key})), rpctypes.ErrGRPCNoLeader)
 		l.expectError("a put", errorOf(c.Put(l.ctx, &pb.PutRequest{Key: key})), rpctypes.ErrGRPCTimeout)
-		l.expectError("an old revision", errorOf(c.Range(l.ctx, &pb.RangeRequest{Key: key, Revision: 2})), rpctypes.ErrGRPCTimeout)
+		l.expectError("an old revision",
+			errorOf(c.Range(l.ctx, &pb.RangeRequest{Key: key, Revision: 2})), rpctypes.ErrGRPCTimeout)
 		if got := must(c.Range(l.ctx, &pb.RangeRequest{Key: key, Serializable: true})); got.Count != 1 {
 			l.Error(got)
 		}
-		if got := must(health.Check(l.ctx, &healthpb.HealthCheckRequest{})).Status; got != healthpb.HealthCheckResponse_NOT_SERVING {
+		if got := must(health.Check(l.ctx,
+			&healthpb.HealthCheckRequest{})).Status; got != healthpb.HealthCheckResponse_NOT_SERVING {
 			l.Error(got)
 		}
-		if got := must(c.Status(l.ctx, &pb.StatusRequest{})); got.Leader != 0 || !slices.Contains(got.Errors, "etcdserver: no leader") {
+		if got := must(c.Status(l.ctx, &pb.StatusRequest{})); got.Leader != 0 ||
+			!slices.Contains(got.Errors, "etcdserver: no leader") {
 			l.Error(got)
 		}
 		l.Heal()
@@ -131,12 +149,15 @@ func TestLimitsOfTheStoreAreNamedAndApplyNothing(t *testing.T) {
 		for range 9 {
 			deep = nestedOp(deep)
 		}
-		large, openEnded := putOp("large"), &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte{0}} // after the put
+		// After the put.
+		large, openEnded := putOp("large"), &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte{0}}
 		large.GetRequestPut().Value = make([]byte, 1536<<10)
 		for want, op := range map[string]*pb.RequestOp{
-			"key is longer than 4096 bytes": putOp(strings.Repeat("k", 4097)), "more than 8 levels": deep, "request is too large": large,
-			"too many operations": nestedOp(slices.Repeat([]*pb.RequestOp{nestedOp(slices.Repeat([]*pb.RequestOp{nestedOp()}, 64)...)}, 64)...),
-			"duplicate key":       {Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: openEnded}},
+			"key is longer than 4096 bytes": putOp(strings.Repeat("k", 4097)),
+			"more than 8 levels":            deep,
+			"request is too large":          large,
+			"too many operations":           nestedOp(slices.Repeat([]*pb.RequestOp{nestedOp(slices.Repeat([]*pb.RequestOp{nestedOp()}, 64)...)}, 64)...),
+			"duplicate key":                 {Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: openEnded}},
 		} {
 			err := errorOf(c.Txn(l.ctx, &pb.TxnRequest{Success: []*pb.RequestOp{putOp("first"), op}}))
 			if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), want) {
@@ -154,7 +175,11 @@ func TestRangeStreamSendsParts(t *testing.T) {
 		for i := range 12 {
 			must(l.Any().Put(l.ctx, fmt.Sprintf("%02d", i), make([]byte, 100_000)))
 		}
-		stream := must(l.connectTo("n0").RangeStream(l.ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Limit: 11}))
+		stream := must(l.connectTo("n0").RangeStream(l.ctx, &pb.RangeRequest{
+			Key:      []byte{0},
+			RangeEnd: []byte{0},
+			Limit:    11,
+		}))
 		var parts []string
 		for part, err := stream.Recv(); !errors.Is(err, io.EOF); part, err = stream.Recv() {
 			r := must(part, err).RangeResponse
@@ -171,8 +196,13 @@ func TestRangeStreamSortsByATargetWithoutAnOrder(t *testing.T) {
 		for _, key := range []string{"b", "c", "a"} {
 			must(l.Any().Put(l.ctx, key, nil))
 		}
-		stream := must(l.connectTo("n0").RangeStream(l.ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, SortTarget: pb.RangeRequest_MOD}))
-		if r := must(stream.Recv()).RangeResponse; r.Count != 3 || fmt.Sprintf("%s%s%s", r.Kvs[0].Key, r.Kvs[1].Key, r.Kvs[2].Key) != "bca" {
+		stream := must(l.connectTo("n0").RangeStream(l.ctx, &pb.RangeRequest{
+			Key:        []byte{0},
+			RangeEnd:   []byte{0},
+			SortTarget: pb.RangeRequest_MOD,
+		}))
+		r := must(stream.Recv()).RangeResponse
+		if r.Count != 3 || fmt.Sprintf("%s%s%s", r.Kvs[0].Key, r.Kvs[1].Key, r.Kvs[2].Key) != "bca" {
 			l.Error(r)
 		}
 	})
@@ -182,7 +212,8 @@ func TestTheOnlyMemberIsNotRemoved(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		c := l.connectTo("n0")
 		id := must(c.MemberList(l.ctx, &pb.MemberListRequest{Linearizable: true})).Members[0].ID
-		l.expectError("removal", errorOf(c.MemberRemove(l.ctx, &pb.MemberRemoveRequest{ID: id})), rpctypes.ErrGRPCMemberNotEnoughStarted)
+		l.expectError("removal", errorOf(c.MemberRemove(l.ctx, &pb.MemberRemoveRequest{ID: id})),
+			rpctypes.ErrGRPCMemberNotEnoughStarted)
 	})
 }
 
@@ -212,7 +243,10 @@ func TestKeepAlivesAreAnsweredInOrderAndSideBySide(t *testing.T) {
 func TestMembers(t *testing.T) {
 	inLab(t, 3, func(l *lab) {
 		leader, follower := l.Leader().Stats().Name, l.Follower().Stats().Name
-		c := l.dial(l.serve(leader, etcdapi.Config{RequestTimeout: time.Minute, ClientURLs: map[string]string{"n3": "https://lb:1"}}), nil)
+		c := l.dial(l.serve(leader, etcdapi.Config{
+			RequestTimeout: time.Minute,
+			ClientURLs:     map[string]string{"n3": "https://lb:1"},
+		}), nil)
 		l.Add(nil)
 		l.Add(nil) // the number of voters stays odd
 		l.Ready()
@@ -227,23 +261,29 @@ func TestMembers(t *testing.T) {
 				l.Error(m)
 			}
 		}
-		if got := must(c.Status(l.ctx, &pb.StatusRequest{})); got.Leader != ids[leader] || got.Header.MemberId != ids[leader] {
+		got := must(c.Status(l.ctx, &pb.StatusRequest{}))
+		if got.Leader != ids[leader] || got.Header.MemberId != ids[leader] {
 			l.Error(got)
 		}
-		l.expectError("to a learner", errorOf(c.MoveLeader(l.ctx, &pb.MoveLeaderRequest{TargetID: ids["n3"]})), rpctypes.ErrGRPCBadLeaderTransferee)
-		l.expectError("a voter", errorOf(c.MemberPromote(l.ctx, &pb.MemberPromoteRequest{ID: ids[follower]})), rpctypes.ErrGRPCMemberNotLearner)
-		if members := must(c.MemberPromote(l.ctx, &pb.MemberPromoteRequest{ID: ids["n3"]})).Members; members[3].IsLearner {
+		l.expectError("to a learner", errorOf(c.MoveLeader(l.ctx, &pb.MoveLeaderRequest{TargetID: ids["n3"]})),
+			rpctypes.ErrGRPCBadLeaderTransferee)
+		l.expectError("a voter", errorOf(c.MemberPromote(l.ctx, &pb.MemberPromoteRequest{ID: ids[follower]})),
+			rpctypes.ErrGRPCMemberNotLearner)
+		if members := must(c.MemberPromote(l.ctx,
+			&pb.MemberPromoteRequest{ID: ids["n3"]})).Members; members[3].IsLearner {
 			l.Error(members)
 		}
 		if members := must(c.MemberRemove(l.ctx, &pb.MemberRemoveRequest{ID: ids["n3"]})).Members; len(members) != 4 {
 			l.Error(members)
 		}
-		l.expectError("again", errorOf(c.MemberRemove(l.ctx, &pb.MemberRemoveRequest{ID: ids["n3"]})), rpctypes.ErrGRPCMemberNotFound)
+		l.expectError("again", errorOf(c.MemberRemove(l.ctx, &pb.MemberRemoveRequest{ID: ids["n3"]})),
+			rpctypes.ErrGRPCMemberNotFound)
 		must(c.MoveLeader(l.ctx, &pb.MoveLeaderRequest{TargetID: ids[follower]}))
 		if got := must(c.Status(l.ctx, &pb.StatusRequest{})); got.Leader != ids[follower] {
 			l.Error(got)
 		}
-		l.expectError("at a follower", errorOf(c.MoveLeader(l.ctx, &pb.MoveLeaderRequest{TargetID: ids[leader]})), rpctypes.ErrGRPCNotLeader)
+		l.expectError("at a follower", errorOf(c.MoveLeader(l.ctx, &pb.MoveLeaderRequest{TargetID: ids[leader]})),
+			rpctypes.ErrGRPCNotLeader)
 	})
 }
 
@@ -253,7 +293,8 @@ func TestAlarmLastsWhilePutsAreRefused(t *testing.T) {
 		l.Until("the quota is in force", func() bool { return l.Any().Stats().Quota > 0 })
 		must(c.Put(l.ctx, &pb.PutRequest{Key: []byte("a"), Value: make([]byte, 200_000)}))
 		l.expectError("a put", errorOf(c.Put(l.ctx, &pb.PutRequest{Key: []byte("b")})), rpctypes.ErrGRPCNoSpace)
-		if got := must(c.Alarm(l.ctx, &pb.AlarmRequest{})).Alarms; len(got) != 1 || got[0].Alarm != pb.AlarmType_NOSPACE {
+		got := must(c.Alarm(l.ctx, &pb.AlarmRequest{})).Alarms
+		if len(got) != 1 || got[0].Alarm != pb.AlarmType_NOSPACE {
 			l.Error(got)
 		}
 		must(c.DeleteRange(l.ctx, &pb.DeleteRangeRequest{Key: []byte("a")}))

@@ -12,7 +12,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// A snapshot is a backup of the store, in the envelope that etcd's clients check: a multiple of 512 bytes, and its SHA-256.
+// A snapshot is a backup of the store, in the envelope that etcd's clients check: a multiple of 512 bytes, and its
+// SHA-256.
 //
 //	backup | zeros | snapshotMagic | uint64 length of the backup | SHA-256
 const (
@@ -23,7 +24,9 @@ const (
 )
 
 // Snapshot cannot tell how many bytes remain.
-func (s maintenanceService) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerStreamingServer[pb.SnapshotResponse]) error {
+func (s maintenanceService) Snapshot(
+	_ *pb.SnapshotRequest, stream grpc.ServerStreamingServer[pb.SnapshotResponse],
+) error {
 	if err := s.authorizeAdministrator(stream.Context()); err != nil {
 		return err
 	}
@@ -34,7 +37,8 @@ func (s maintenanceService) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerSt
 	}
 	length := chunks.sent + int64(buffer.Buffered())
 	footer := make([]byte, -(length+snapshotFooterBytes)&(snapshotSectorBytes-1))
-	_, _ = buffer.Write(binary.BigEndian.AppendUint64(append(footer, snapshotMagic...), uint64(length))) // Flush has the error
+	// Flush has the error.
+	_, _ = buffer.Write(binary.BigEndian.AppendUint64(append(footer, snapshotMagic...), uint64(length)))
 	if err := buffer.Flush(); err != nil {
 		return err
 	}
@@ -51,7 +55,8 @@ type snapshotSender struct {
 func (w *snapshotSender) Write(p []byte) (n int, err error) {
 	for n < len(p) {
 		chunk := p[n:min(n+snapshotChunkBytes, len(p))]
-		if err := w.stream.Send(&pb.SnapshotResponse{Header: w.header, Blob: chunk, Version: clusterVersion}); err != nil {
+		err := w.stream.Send(&pb.SnapshotResponse{Header: w.header, Blob: chunk, Version: clusterVersion})
+		if err != nil {
 			return n, err
 		}
 		n, w.sent = n+len(chunk), w.sent+int64(len(chunk))
@@ -60,11 +65,13 @@ func (w *snapshotSender) Write(p []byte) (n int, err error) {
 }
 
 // ErrEtcdSnapshot means that a file was written by etcd itself, whose format this package does not read.
-var ErrEtcdSnapshot = errors.New("etcdapi: the file is a snapshot of etcd itself; restore it with etcdutl, start that etcd, and copy its keys")
+var ErrEtcdSnapshot = errors.New(
+	"etcdapi: the file is a snapshot of etcd itself; restore it with etcdutl, start that etcd, and copy its keys",
+)
 
-// BackupInSnapshot returns the backup in a file of size bytes that "etcdctl snapshot save" has fetched from a [Server], for
-// [raftstore.Restore] and [raftstore.VerifyBackup], which check it. Any other file is returned whole, so a plain backup works too.
-// Errors: ErrEtcdSnapshot, and those of file.
+// BackupInSnapshot returns the backup in a file of size bytes that "etcdctl snapshot save" has fetched from a [Server],
+// for [raftstore.Restore] and [raftstore.VerifyBackup], which check it. Any other file is returned whole, so a plain
+// backup works too. Errors: ErrEtcdSnapshot, and those of file.
 func BackupInSnapshot(file io.ReaderAt, size int64) (io.Reader, error) {
 	if size%snapshotSectorBytes != sha256.Size || size < snapshotSectorBytes {
 		return io.NewSectionReader(file, 0, size), nil

@@ -69,7 +69,12 @@ func (s *Server) renewLeadContext(next nodeStatus, isPastGrace bool) {
 
 func (s *Server) refreshStatus() *nodeStatus {
 	stats := s.store.Stats()
-	status := &nodeStatus{cluster: numericID(stats.Cluster), member: numericID(stats.Name), term: stats.Term, hasLeader: stats.Leader != ""}
+	status := &nodeStatus{
+		cluster:   numericID(stats.Cluster),
+		member:    numericID(stats.Name),
+		term:      stats.Term,
+		hasLeader: stats.Leader != "",
+	}
 	s.noteChanges(status, stats)
 	serving := healthpb.HealthCheckResponse_NOT_SERVING
 	if status.hasLeader {
@@ -102,7 +107,8 @@ func (s *Server) noteChanges(next *nodeStatus, stats raftstore.Stats) {
 	}
 }
 
-// awaitJoined comes before each use of the local replica. Until the node has caught up once, that may be empty, or arbitrarily old.
+// awaitJoined comes before each use of the local replica. Until the node has caught up once, that may be empty, or
+// arbitrarily old.
 func (s *Server) awaitJoined(ctx context.Context) error {
 	select {
 	case <-s.joined:
@@ -124,7 +130,12 @@ func (s *Server) hasLeader() bool { return s.status.Load().hasLeader || s.store.
 
 func (s *Server) newHeader(rev raftstore.Revision) *pb.ResponseHeader {
 	status := s.status.Load()
-	header := &pb.ResponseHeader{ClusterId: status.cluster, MemberId: status.member, RaftTerm: status.term, Revision: int64(rev)}
+	header := &pb.ResponseHeader{
+		ClusterId: status.cluster,
+		MemberId:  status.member,
+		RaftTerm:  status.term,
+		Revision:  int64(rev),
+	}
 	if !status.hasLeader { // the cluster may have formed since
 		stats := s.store.Stats()
 		header.ClusterId, header.RaftTerm = numericID(stats.Cluster), stats.Term

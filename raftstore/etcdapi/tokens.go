@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// A token is, in base64: an HMAC, the time of its issue in milliseconds, and the user's name. All nodes can check it without a
-// write. The HMAC also covers the hash of the password, so a new password ends the user's tokens.
+// A token is, in base64: an HMAC, the time of its issue in milliseconds, and the user's name. All nodes can check it
+// without a write. The HMAC also covers the hash of the password, so a new password ends the user's tokens.
 
 const tokenHeaderBytes = sha256.Size + 8
 
@@ -46,7 +46,8 @@ func tokenOf(ctx context.Context) string {
 	return ""
 }
 
-// tokenUses keeps a token alive on this node for as long as it is used here, as etcd does. Some clients never ask for a second.
+// tokenUses keeps a token alive on this node for as long as it is used here, as etcd does. Some clients never ask for a
+// second.
 type tokenUses struct {
 	mu      sync.Mutex
 	last    map[string]time.Time

@@ -17,8 +17,9 @@ const (
 )
 
 var (
-	errKeyTooLong     = status.Errorf(codes.InvalidArgument, "etcdapi: key is longer than %d bytes", maxKeyBytes)
-	errNestedTooDeep  = status.Errorf(codes.InvalidArgument, "etcdapi: txn is nested more than %d levels deep", maxTxnDepth)
+	errKeyTooLong    = status.Errorf(codes.InvalidArgument, "etcdapi: key is longer than %d bytes", maxKeyBytes)
+	errNestedTooDeep = status.Errorf(codes.InvalidArgument, "etcdapi: txn is nested more than %d levels deep",
+		maxTxnDepth)
 	errUnknownCompare = status.Error(codes.InvalidArgument, "etcdapi: compare has an unknown target or result")
 )
 
@@ -54,7 +55,11 @@ func (c *txnConverter) convertOps(requests []*pb.RequestOp, maxNestedOps, depth 
 	for i, request := range requests {
 		switch r := request.GetRequest().(type) {
 		case *pb.RequestOp_RequestRange:
-			ops[i] = raftstore.Op{Kind: raftstore.GetKey, Query: &raftstore.Query{}, At: uint64(max(r.RequestRange.Revision, 0))}
+			ops[i] = raftstore.Op{
+				Kind:  raftstore.GetKey,
+				Query: &raftstore.Query{},
+				At:    uint64(max(r.RequestRange.Revision, 0)),
+			}
 			*ops[i].Query, err = toQuery(r.RequestRange)
 		case *pb.RequestOp_RequestPut:
 			ops[i], err = toPutOp(r.RequestPut)
@@ -188,7 +193,9 @@ func (t *txnResponder) toTxnResponse(r *pb.TxnRequest, result *raftstore.TxnResu
 		header := &pb.ResponseHeader{Revision: int64(t.current)}
 		switch r := op.Request.(type) {
 		case *pb.RequestOp_RequestRange:
-			out.Response = &pb.ResponseOp_ResponseRange{ResponseRange: toRangeResponse(r.RequestRange, header, own.KVs, own.Count, own.More)}
+			out.Response = &pb.ResponseOp_ResponseRange{
+				ResponseRange: toRangeResponse(r.RequestRange, header, own.KVs, own.Count, own.More),
+			}
 		case *pb.RequestOp_RequestPut:
 			out.Response = &pb.ResponseOp_ResponsePut{ResponsePut: toPutResponse(header, own)}
 		case *pb.RequestOp_RequestDeleteRange:

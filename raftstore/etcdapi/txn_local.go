@@ -14,7 +14,8 @@ import (
 // isSerializable reports whether a transaction has ranges and nothing else, and none of them asks for the newest state.
 func isSerializable(r *pb.TxnRequest) bool {
 	needsLeader := func(op *pb.RequestOp) bool { return !op.GetRequestRange().GetSerializable() }
-	return len(r.Success)+len(r.Failure) > 0 && !slices.ContainsFunc(r.Success, needsLeader) && !slices.ContainsFunc(r.Failure, needsLeader)
+	return len(r.Success)+len(r.Failure) > 0 && !slices.ContainsFunc(r.Success, needsLeader) &&
+		!slices.ContainsFunc(r.Failure, needsLeader)
 }
 
 // runLocalTxn answers a serializable transaction from one revision of the local replica.
@@ -34,7 +35,9 @@ func (s kvService) runLocalTxn(ctx context.Context, t raftstore.Txn) (raftstore.
 	}
 }
 
-func (s kvService) readAtRevision(ctx context.Context, t *raftstore.Txn, now raftstore.Revision) (result raftstore.TxnResult, err error) {
+func (s kvService) readAtRevision(
+	ctx context.Context, t *raftstore.Txn, now raftstore.Revision,
+) (result raftstore.TxnResult, err error) {
 	result.Revision = now
 	result.Succeeded, err = s.store.Holds(ctx, t.If, raftstore.AtRevision(now))
 	if err != nil {

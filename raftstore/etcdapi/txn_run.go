@@ -18,16 +18,22 @@ func (s kvService) runTxn(ctx context.Context, t raftstore.Txn) (raftstore.TxnRe
 		}
 		unchanged := []raftstore.Cond{{Key: accountsKey, Field: raftstore.Mod, Number: p.revision}}
 		if len(t.If)+len(t.Else) == 0 {
-			if result, err := s.store.Txn(ctx, raftstore.Txn{If: unchanged, Then: t.Then}); err != nil || result.Succeeded {
+			result, err := s.store.Txn(ctx, raftstore.Txn{If: unchanged, Then: t.Then})
+			if err != nil || result.Succeeded {
 				return result, err
 			}
 			continue
 		}
-		// Nesting t under the condition would cost it a level. A read of the future fails the whole transaction instead.
+		// Nesting t under the condition would cost it a level. A read of the future fails the whole transaction
+		// instead.
 		guard := []raftstore.Op{{Kind: raftstore.Nested, Txn: &raftstore.Txn{
 			If: unchanged, Else: []raftstore.Op{{Kind: raftstore.GetKey, Key: accountsKey, At: math.MaxInt64}},
 		}}}
-		result, err := s.store.Txn(ctx, raftstore.Txn{If: t.If, Then: slices.Concat(guard, t.Then), Else: slices.Concat(guard, t.Else)})
+		result, err := s.store.Txn(ctx, raftstore.Txn{
+			If:   t.If,
+			Then: slices.Concat(guard, t.Then),
+			Else: slices.Concat(guard, t.Else),
+		})
 		if err == nil {
 			result.Results = result.Results[1:]
 		}
@@ -43,9 +49,9 @@ func (s kvService) runTxn(ctx context.Context, t raftstore.Txn) (raftstore.TxnRe
 // guardParts is what runTxn adds to a transaction's conditions and operations.
 const guardParts = 6
 
-// spareReplacedKeys lets a deletion without an end be followed by puts into its range, which etcd accepts. The store writes a key
-// once in a revision, so the deletion becomes a nested transaction that reads the range and deletes what lies between those keys.
-// It returns what turns the result into that of the transaction as it was.
+// spareReplacedKeys lets a deletion without an end be followed by puts into its range, which etcd accepts. The store
+// writes a key once in a revision, so the deletion becomes a nested transaction that reads the range and deletes what
+// lies between those keys. It returns what turns the result into that of the transaction as it was.
 func spareReplacedKeys(t *raftstore.Txn) (restore func(*raftstore.TxnResult)) {
 	then, otherwise := spareInBranch(t.Then), spareInBranch(t.Else)
 	return func(result *raftstore.TxnResult) {
@@ -75,10 +81,15 @@ func spareInBranch(ops []raftstore.Op) (replaced []int) {
 		}
 		slices.Sort(spared)
 		from := deletion.Range.From
-		parts := []raftstore.Op{{Kind: raftstore.GetKey, Query: &raftstore.Query{Range: *deletion.Range, CountOnly: !deletion.Prev}}}
+		parts := []raftstore.Op{
+			{Kind: raftstore.GetKey, Query: &raftstore.Query{Range: *deletion.Range, CountOnly: !deletion.Prev}},
+		}
 		for _, key := range append(spared, reservedFrom) {
 			if from < key {
-				parts = append(parts, raftstore.Op{Kind: raftstore.DeleteKey, Range: &raftstore.Range{From: from, To: key}})
+				parts = append(parts, raftstore.Op{
+					Kind:  raftstore.DeleteKey,
+					Range: &raftstore.Range{From: from, To: key},
+				})
 			}
 			from = key + "\x00"
 		}

@@ -28,7 +28,8 @@ func TestAuthenticationWaitsForTheLastOldNode(t *testing.T) {
 		c := l.connectTo("n0")
 		l.addUsers(c)
 		enable := func() error { return errorOf(c.AuthEnable(l.ctx, &pb.AuthEnableRequest{})) }
-		if err := enable(); status.Code(err) != codes.FailedPrecondition || must(c.AuthStatus(l.ctx, &pb.AuthStatusRequest{})).Enabled {
+		err := enable()
+		if status.Code(err) != codes.FailedPrecondition || must(c.AuthStatus(l.ctx, &pb.AuthStatusRequest{})).Enabled {
 			l.Errorf("beside an old node: %v", err)
 		}
 		l.Stop("n2")

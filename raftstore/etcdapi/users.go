@@ -27,10 +27,13 @@ type authService struct {
 }
 
 var (
-	errNoPassword      = status.Error(codes.Unknown, "auth: authentication failed, password was given for no password user")
+	errNoPassword = status.Error(codes.Unknown,
+		"auth: authentication failed, password was given for no password user")
 	errPasswordTooLong = status.Error(codes.InvalidArgument, "etcdapi: password is longer than 72 bytes")
-	errBadHash         = status.Error(codes.InvalidArgument, "etcdapi: hashedPassword is not a hash of bcrypt in base64")
-	errOlderNodes      = status.Error(codes.FailedPrecondition, "etcdapi: upgrade all nodes first: older ones would serve everybody")
+	errBadHash         = status.Error(codes.InvalidArgument,
+		"etcdapi: hashedPassword is not a hash of bcrypt in base64")
+	errOlderNodes = status.Error(codes.FailedPrecondition,
+		"etcdapi: upgrade all nodes first: older ones would serve everybody")
 )
 
 // AuthStatus counts Config.Permissions as authentication too.
@@ -39,7 +42,11 @@ func (s authService) AuthStatus(ctx context.Context, _ *pb.AuthStatusRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	return &pb.AuthStatusResponse{Header: s.currentHeader(), Enabled: p.Enabled || s.users != nil, AuthRevision: max(p.revision, 1)}, nil
+	return &pb.AuthStatusResponse{
+		Header:       s.currentHeader(),
+		Enabled:      p.Enabled || s.users != nil,
+		AuthRevision: max(p.revision, 1),
+	}, nil
 }
 
 func (s authService) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
@@ -100,7 +107,9 @@ func (s authService) hashPassword(ctx context.Context, password, hashed string) 
 		}
 		return hash, nil
 	}
-	turnErr := s.withHashingTurn(ctx, func() { hash, err = bcrypt.GenerateFromPassword([]byte(password), s.cfg.PasswordCost) })
+	turnErr := s.withHashingTurn(ctx, func() {
+		hash, err = bcrypt.GenerateFromPassword([]byte(password), s.cfg.PasswordCost)
+	})
 	if errors.Is(err, bcrypt.ErrPasswordTooLong) {
 		return nil, errPasswordTooLong
 	}
@@ -124,7 +133,9 @@ func (s authService) changeAccounts(ctx context.Context, change func(*accounts) 
 	return s.currentHeader(), err
 }
 
-func (s authService) changeUser(ctx context.Context, name string, change func(*accounts, *account) error) (*pb.ResponseHeader, error) {
+func (s authService) changeUser(
+	ctx context.Context, name string, change func(*accounts, *account) error,
+) (*pb.ResponseHeader, error) {
 	return s.changeAccounts(ctx, func(a *accounts) error {
 		if a.Users[name] == nil {
 			return rpctypes.ErrGRPCUserNotFound
@@ -211,7 +222,9 @@ func (s authService) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest
 }
 
 // UserChangePassword with an empty password leaves none that fits.
-func (s authService) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (_ *pb.AuthUserChangePasswordResponse, err error) {
+func (s authService) UserChangePassword(
+	ctx context.Context, r *pb.AuthUserChangePasswordRequest,
+) (_ *pb.AuthUserChangePasswordResponse, err error) {
 	var hash []byte
 	if r.Password != "" || r.HashedPassword != "" {
 		hash, err = s.hashPassword(ctx, r.Password, r.HashedPassword)
@@ -228,7 +241,9 @@ func (s authService) UserChangePassword(ctx context.Context, r *pb.AuthUserChang
 	return &pb.AuthUserChangePasswordResponse{Header: header}, err
 }
 
-func (s authService) UserGrantRole(ctx context.Context, r *pb.AuthUserGrantRoleRequest) (*pb.AuthUserGrantRoleResponse, error) {
+func (s authService) UserGrantRole(
+	ctx context.Context, r *pb.AuthUserGrantRoleRequest,
+) (*pb.AuthUserGrantRoleResponse, error) {
 	header, err := s.changeUser(ctx, r.User, func(a *accounts, user *account) error {
 		if _, exists := a.Roles[r.Role]; !exists && r.Role != root {
 			return rpctypes.ErrGRPCRoleNotFound
@@ -249,7 +264,9 @@ func (user *account) revokeRole(role string) (hadIt bool) {
 	return hadIt
 }
 
-func (s authService) UserRevokeRole(ctx context.Context, r *pb.AuthUserRevokeRoleRequest) (*pb.AuthUserRevokeRoleResponse, error) {
+func (s authService) UserRevokeRole(
+	ctx context.Context, r *pb.AuthUserRevokeRoleRequest,
+) (*pb.AuthUserRevokeRoleResponse, error) {
 	header, err := s.changeUser(ctx, r.Name, func(a *accounts, user *account) error {
 		switch {
 		case a.Enabled && r.Name == root && r.Role == root:
@@ -319,7 +336,9 @@ func compareRanges(a, b grant) int {
 	return bytes.Compare(a.End, b.End)
 }
 
-func (s authService) RoleGrantPermission(ctx context.Context, r *pb.AuthRoleGrantPermissionRequest) (*pb.AuthRoleGrantPermissionResponse, error) {
+func (s authService) RoleGrantPermission(
+	ctx context.Context, r *pb.AuthRoleGrantPermissionRequest,
+) (*pb.AuthRoleGrantPermissionResponse, error) {
 	added := grant{r.Perm.GetPermType(), r.Perm.GetKey(), r.Perm.GetRangeEnd()}
 	header, err := s.changeAccounts(ctx, func(a *accounts) error {
 		grants, exists := a.Roles[r.Name]
@@ -341,7 +360,9 @@ func (s authService) RoleGrantPermission(ctx context.Context, r *pb.AuthRoleGran
 	return &pb.AuthRoleGrantPermissionResponse{Header: header}, err
 }
 
-func (s authService) RoleRevokePermission(ctx context.Context, r *pb.AuthRoleRevokePermissionRequest) (*pb.AuthRoleRevokePermissionResponse, error) {
+func (s authService) RoleRevokePermission(
+	ctx context.Context, r *pb.AuthRoleRevokePermissionRequest,
+) (*pb.AuthRoleRevokePermissionResponse, error) {
 	header, err := s.changeAccounts(ctx, func(a *accounts) error {
 		grants, exists := a.Roles[r.Role]
 		i, hasRange := slices.BinarySearchFunc(grants, grant{Key: r.Key, End: r.RangeEnd}, compareRanges)
@@ -358,7 +379,9 @@ func (s authService) RoleRevokePermission(ctx context.Context, r *pb.AuthRoleRev
 }
 
 func (s authService) RoleGet(ctx context.Context, r *pb.AuthRoleGetRequest) (*pb.AuthRoleGetResponse, error) {
-	p, err := s.readAccounts(ctx, func(p *policy, user string) bool { return slices.Contains(p.Users[user].Roles, r.Role) })
+	p, err := s.readAccounts(ctx, func(p *policy, user string) bool {
+		return slices.Contains(p.Users[user].Roles, r.Role)
+	})
 	if err != nil {
 		return nil, err
 	}

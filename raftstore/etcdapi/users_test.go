@@ -17,10 +17,15 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/etcdapi"
 )
 
-// addUsers adds root, and app, who may read and write app/, read config/ and write drop/. A user's password is its name.
+// addUsers adds root, and app, who may read and write app/, read config/ and write drop/. A user's password is its
+// name.
 func (l *lab) addUsers(c *etcdClient) {
 	must(c.RoleAdd(l.ctx, &pb.AuthRoleAddRequest{Name: "app"}))
-	for prefix, kind := range map[string]authpb.Permission_Type{"app": authpb.Permission_READWRITE, "config": authpb.Permission_READ, "drop": authpb.Permission_WRITE} {
+	for prefix, kind := range map[string]authpb.Permission_Type{
+		"app":    authpb.Permission_READWRITE,
+		"config": authpb.Permission_READ,
+		"drop":   authpb.Permission_WRITE,
+	} {
 		permission := &authpb.Permission{PermType: kind, Key: []byte(prefix + "/"), RangeEnd: []byte(prefix + "0")}
 		must(c.RoleGrantPermission(l.ctx, &pb.AuthRoleGrantPermissionRequest{Name: "app", Perm: permission}))
 	}
@@ -37,7 +42,8 @@ func (l *lab) enableUsers(c *etcdClient) (root, app context.Context) {
 }
 
 func (l *lab) logIn(c *etcdClient, name string) context.Context {
-	return metadata.AppendToOutgoingContext(l.ctx, "token", must(c.Authenticate(l.ctx, &pb.AuthenticateRequest{Name: name, Password: name})).Token)
+	return metadata.AppendToOutgoingContext(l.ctx,
+		"token", must(c.Authenticate(l.ctx, &pb.AuthenticateRequest{Name: name, Password: name})).Token)
 }
 
 func tokenIn(ctx context.Context) string {
@@ -52,16 +58,25 @@ func TestRolesGuardEveryPath(t *testing.T) {
 		root, app := l.enableUsers(c)
 		lease := must(c.LeaseGrant(root, &pb.LeaseGrantRequest{TTL: 60})).ID
 		must(c.Put(root, &pb.PutRequest{Key: secret, Lease: lease}))
-		must(c.Txn(app, &pb.TxnRequest{Compare: []*pb.Compare{{Key: []byte("config/a")}}, Success: []*pb.RequestOp{putOp("app/a"), putOp("drop/a")}}))
+		must(c.Txn(app, &pb.TxnRequest{
+			Compare: []*pb.Compare{{Key: []byte("config/a")}},
+			Success: []*pb.RequestOp{putOp("app/a"), putOp("drop/a")},
+		}))
 		must(c.RoleGet(app, &pb.AuthRoleGetRequest{Role: "app"}))
 		must(c.UserGet(app, &pb.AuthUserGetRequest{Name: "app"}))
 		l.expectAnswer(s.Addr(), "/v3/lock/lock", "Bearer "+tokenIn(app), `{"name":"YXBwL2w="}`, `^200 `) // app/l
-		l.expectError("a wrong password", errorOf(c.Authenticate(l.ctx, &pb.AuthenticateRequest{Name: "root", Password: "app"})), rpctypes.ErrGRPCAuthFailed)
-		l.expectError("a wrong name", errorOf(c.Authenticate(l.ctx, &pb.AuthenticateRequest{Name: "nobody"})), rpctypes.ErrGRPCAuthFailed)
+		l.expectError("a wrong password", errorOf(c.Authenticate(l.ctx, &pb.AuthenticateRequest{
+			Name:     "root",
+			Password: "app",
+		})), rpctypes.ErrGRPCAuthFailed)
+		l.expectError("a wrong name",
+			errorOf(c.Authenticate(l.ctx, &pb.AuthenticateRequest{Name: "nobody"})), rpctypes.ErrGRPCAuthFailed)
 
 		forged := metadata.AppendToOutgoingContext(l.ctx, "token", tokenIn(app)[:40]+tokenIn(root)[40:])
 		for ctx, want := range map[context.Context]error{
-			app: rpctypes.ErrGRPCPermissionDenied, l.ctx: rpctypes.ErrGRPCUserEmpty, forged: rpctypes.ErrGRPCInvalidAuthToken,
+			app:    rpctypes.ErrGRPCPermissionDenied,
+			l.ctx:  rpctypes.ErrGRPCUserEmpty,
+			forged: rpctypes.ErrGRPCInvalidAuthToken,
 		} {
 			renewals, local := must(c.LeaseKeepAlive(ctx)), &pb.RangeRequest{Key: secret, Serializable: true}
 			renewals.Send(&pb.LeaseKeepAliveRequest{ID: lease})
@@ -105,11 +120,13 @@ func TestRolesGuardEveryPath(t *testing.T) {
 			}
 			const leader = `{"key":"c2VjcmV0","name":"c2VjcmV0","leader":{"key":"c2VjcmV0"}}` // secret
 			for _, path := range strings.Fields("kv/range lock/lock lock/unlock election/campaign election/proclaim election/leader election/observe election/resign") {
-				l.expectAnswer(s.Addr(), "/v3/"+path, tokenIn(ctx), leader, `^40[013] .*`+status.Convert(want).Message())
+				l.expectAnswer(s.Addr(), "/v3/"+path, tokenIn(ctx), leader,
+					`^40[013] .*`+status.Convert(want).Message())
 			}
 		}
 		l.expectError("Status", errorOf(c.Status(l.ctx, &pb.StatusRequest{})), rpctypes.ErrGRPCUserEmpty)
-		l.expectError("LeaseGrant", errorOf(c.LeaseGrant(l.ctx, &pb.LeaseGrantRequest{TTL: 60})), rpctypes.ErrGRPCUserEmpty)
+		l.expectError("LeaseGrant", errorOf(c.LeaseGrant(l.ctx, &pb.LeaseGrantRequest{TTL: 60})),
+			rpctypes.ErrGRPCUserEmpty)
 		l.expectAnswer(s.Addr(), "/health", "", "", `^200 `)
 	})
 }
@@ -122,9 +139,15 @@ func TestRowsOfUsersAreOutOfReach(t *testing.T) {
 		must(l.Any().Get(l.ctx, string(row)))
 		watch := must(c.Watch(root))
 		watch.Send(createRequest(&pb.WatchCreateRequest{Key: all, RangeEnd: all, StartRevision: 1}))
-		for _, r := range []*pb.RangeRequest{{Key: all, RangeEnd: all}, {Key: row}, {Key: row, RangeEnd: all}, {Key: all, RangeEnd: append(row[:64:64], 0xff)}} {
+		for _, r := range []*pb.RangeRequest{
+			{Key: all, RangeEnd: all},
+			{Key: row},
+			{Key: row, RangeEnd: all},
+			{Key: all, RangeEnd: append(row[:64:64], 0xff)},
+		} {
 			exists := &pb.Compare{Key: r.Key, RangeEnd: r.RangeEnd, Result: pb.Compare_GREATER}
-			if must(c.Range(root, r)).Count > 0 || must(c.Txn(root, &pb.TxnRequest{Compare: []*pb.Compare{exists}})).Succeeded ||
+			if must(c.Range(root, r)).Count > 0 ||
+				must(c.Txn(root, &pb.TxnRequest{Compare: []*pb.Compare{exists}})).Succeeded ||
 				must(c.DeleteRange(root, &pb.DeleteRangeRequest{Key: r.Key, RangeEnd: r.RangeEnd})).Deleted > 0 {
 				l.Errorf("%v has reached the row", r)
 			}
@@ -216,7 +239,8 @@ func TestRowOfALaterVersionRefusesEverybody(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		c := l.connectTo("n0")
 		must(l.Any().Put(l.ctx, strings.Repeat("\xff", 64)+"accounts", []byte(`{"Version": 2}`)))
-		if err := errorOf(c.Range(l.ctx, &pb.RangeRequest{Key: []byte("a")})); !strings.Contains(fmt.Sprint(err), "has version 2") {
+		err := errorOf(c.Range(l.ctx, &pb.RangeRequest{Key: []byte("a")}))
+		if !strings.Contains(fmt.Sprint(err), "has version 2") {
 			l.Error(err)
 		}
 	})
@@ -226,11 +250,13 @@ func TestRowOfALaterVersionRefusesEverybody(t *testing.T) {
 func TestStoredUsersOpen(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		c := l.connectTo("n0")
-		must(l.Any().Put(l.ctx, strings.Repeat("\xff", 64)+"accounts", []byte(`{"Version":1,"Value":{"Enabled":true,"TokenKey":"a2V5",`+
-			`"Users":{"app":{"Hash":"JDJhJDA0JGFiY2RlZmdoaWprbG1ub3BxcnN0dXUxWGpBc3VrWEFqQWZ2ajk5M3NTaFgvaUN1dUMweE5t","NoPassword":false,"Roles":["r"]}},`+
-			`"Roles":{"r":[{"Type":1,"Key":"YQ==","End":null}]}}}`)))
+		must(l.Any().Put(l.ctx, strings.Repeat("\xff", 64)+"accounts",
+			[]byte(`{"Version":1,"Value":{"Enabled":true,"TokenKey":"a2V5",`+
+				`"Users":{"app":{"Hash":"JDJhJDA0JGFiY2RlZmdoaWprbG1ub3BxcnN0dXUxWGpBc3VrWEFqQWZ2ajk5M3NTaFgvaUN1dUMweE5t","NoPassword":false,"Roles":["r"]}},`+
+				`"Roles":{"r":[{"Type":1,"Key":"YQ==","End":null}]}}}`)))
 		app := l.logIn(c, "app")
 		must(c.Put(app, &pb.PutRequest{Key: []byte("a")}))
-		l.expectError("Range", errorOf(c.Range(app, &pb.RangeRequest{Key: []byte("a")})), rpctypes.ErrGRPCPermissionDenied)
+		l.expectError("Range", errorOf(c.Range(app, &pb.RangeRequest{Key: []byte("a")})),
+			rpctypes.ErrGRPCPermissionDenied)
 	})
 }

@@ -29,8 +29,8 @@ type watchStream struct {
 	ctx     context.Context
 	fail    context.CancelCauseFunc
 	running sync.WaitGroup
-	// A reader that finds the queue full drops what it has read, so that it holds no memory. It then waits in line to send to turn, and
-	// reads again once there is room. So all readers get on, however busy some are.
+	// A reader that finds the queue full drops what it has read, so that it holds no memory. It then waits in line to
+	// send to turn, and reads again once there is room. So all readers get on, however busy some are.
 	turn chan struct{}
 
 	mu            sync.Mutex
@@ -130,10 +130,21 @@ func (w *watchStream) createWatch(r *pb.WatchCreateRequest) {
 			refusal = "mvcc: duplicate watch ID provided on the WatchStream"
 		}
 		if refusal != "" {
-			w.queue.addResponse(&pb.WatchResponse{Header: header, WatchId: noWatchID, Created: true, Canceled: true, CancelReason: refusal})
+			w.queue.addResponse(&pb.WatchResponse{
+				Header:       header,
+				WatchId:      noWatchID,
+				Created:      true,
+				Canceled:     true,
+				CancelReason: refusal,
+			})
 			return
 		}
-		added := &watch{id: w.chooseID(r.WatchId), request: r, from: uint64(cmp.Or(r.StartRevision, header.Revision+1)), isIdle: true}
+		added := &watch{
+			id:      w.chooseID(r.WatchId),
+			request: r,
+			from:    uint64(cmp.Or(r.StartRevision, header.Revision+1)),
+			isIdle:  true,
+		}
 		if w.barrier != nil { // its revision might be wrong for this watch
 			w.endBarrier()
 			defer w.beginBarrier()
@@ -164,6 +175,11 @@ func (w *watchStream) cancelWatch(ended *watch, oldest raftstore.Revision) {
 	}
 	w.server.watches.Add(-1)
 	delete(w.watches, ended.id)
-	w.queue.addResponse(&pb.WatchResponse{Header: w.server.currentHeader(), WatchId: ended.id, Canceled: true, CompactRevision: int64(oldest)})
+	w.queue.addResponse(&pb.WatchResponse{
+		Header:          w.server.currentHeader(),
+		WatchId:         ended.id,
+		Canceled:        true,
+		CompactRevision: int64(oldest),
+	})
 	w.detachReader(ended)
 }

@@ -8,8 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// watchCodec is gRPC's codec, except that a large response to a watch takes no more memory than its size. gRPC's pool would give it
-// 1 MiB, for as long as its client does not read.
+// watchCodec is gRPC's codec, except that a large response to a watch takes no more memory than its size. gRPC's pool
+// would give it 1 MiB, for as long as its client does not read.
 type watchCodec struct{ encoding.CodecV2 }
 
 // maxPooledBytes is the size of the largest buffers below 1 MiB in gRPC's pool.

@@ -8,9 +8,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// progressBarrier answers a request for progress, which speaks for all watches of a stream. Each must have sent all events up to
-// the revision, and none after it: a client that reconnects resumes all its watches from there. So watches that are ready wait for
-// the others. All functions of this file need the stream's mutex.
+// progressBarrier answers a request for progress, which speaks for all watches of a stream. Each must have sent all
+// events up to the revision, and none after it: a client that reconnects resumes all its watches from there. So watches
+// that are ready wait for the others. All functions of this file need the stream's mutex.
 type progressBarrier struct {
 	revision raftstore.Revision
 	behind   map[*reader]bool
@@ -19,7 +19,8 @@ type progressBarrier struct {
 	isAskedAgain bool // meanwhile, perhaps after a later write
 }
 
-// barrierTimeout bounds the wait for a watch that is far behind. There is no answer then, as in etcd, and clients ask again.
+// barrierTimeout bounds the wait for a watch that is far behind. There is no answer then, as in etcd, and clients ask
+// again.
 const barrierTimeout = time.Second
 
 func (w *watchStream) beginBarrier() {
@@ -71,7 +72,8 @@ func (w *watchStream) passBarrier(r *reader) {
 	}
 }
 
-// isBeyondBarrier reports whether a reader whose next batch is at rev must wait for the answer. If so, it has passed the barrier.
+// isBeyondBarrier reports whether a reader whose next batch is at rev must wait for the answer. If so, it has passed
+// the barrier.
 func (w *watchStream) isBeyondBarrier(r *reader, rev raftstore.Revision) bool {
 	if w.barrier != nil && rev > w.barrier.revision {
 		w.passBarrier(r)

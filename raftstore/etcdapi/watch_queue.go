@@ -14,21 +14,22 @@ import (
 const (
 	// maxQueuedBytes is where a stream's readers stop reading the history, which costs the store nothing.
 	maxQueuedBytes = 384 << 10
-	// maxJoinedBytes bounds a response with several revisions, and maxFragmentBytes a fragment. A single revision can be larger.
+	// maxJoinedBytes bounds a response with several revisions, and maxFragmentBytes a fragment. A single revision can
+	// be larger.
 	maxJoinedBytes, maxFragmentBytes = 128 << 10, 1 << 20
 	responseOverhead                 = 128
 )
 
-// A response costs both sides many times as much as a further event in it. So a stream that has sent events to many watches at once
-// pauses, to let the next ones join.
+// A response costs both sides many times as much as a further event in it. So a stream that has sent events to many
+// watches at once pauses, to let the next ones join.
 const (
 	minBurst         = 64 // responses
 	pausePerResponse = 120 * time.Microsecond
 	maxBurstPause    = 15 * time.Millisecond
 )
 
-// responseQueue holds what a stream has yet to send. The events of a watch join its response that still waits there, so a client
-// that is behind gets fewer and larger messages, which cost both sides less.
+// responseQueue holds what a stream has yet to send. The events of a watch join its response that still waits there, so
+// a client that is behind gets fewer and larger messages, which cost both sides less.
 type responseQueue struct {
 	responses []*queuedResponse
 	bytes     int  // of those, and of the one that is being sent
@@ -91,7 +92,8 @@ func (w *watchStream) takeResponse(sentBytes int) (response *pb.WatchResponse, b
 	}
 	oldest := q.responses[0]
 	q.responses[0], q.responses = nil, q.responses[1:]
-	response, oldest.WatchResponse, oldest.isTaken = oldest.WatchResponse, nil, true // its watch must not keep the events alive
+	// Its watch must not keep the events alive.
+	response, oldest.WatchResponse, oldest.isTaken = oldest.WatchResponse, nil, true
 	return response, oldest.bytes, oldest.mayBeCut
 }
 
@@ -134,7 +136,13 @@ func sendFragments(whole *pb.WatchResponse, send func(*pb.WatchResponse) error) 
 		for ; n < len(events) && size+eventSize(events[n]) <= maxFragmentBytes; n++ {
 			size += eventSize(events[n])
 		}
-		if err := send(&pb.WatchResponse{Header: whole.Header, WatchId: whole.WatchId, Events: events[:n], Fragment: n < len(events)}); err != nil {
+		err := send(&pb.WatchResponse{
+			Header:   whole.Header,
+			WatchId:  whole.WatchId,
+			Events:   events[:n],
+			Fragment: n < len(events),
+		})
+		if err != nil {
 			return err
 		}
 		events = events[n:]

@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// reader is a goroutine that follows the store's history, and queues it for the watches of a stream that ask for the same. The stream's
-// mutex guards it.
+// reader is a goroutine that follows the store's history, and queues it for the watches of a stream that ask for the
+// same. The stream's mutex guards it.
 type reader struct {
 	selection       selection
 	cancel          context.CancelFunc
@@ -39,16 +39,25 @@ const (
 	largeBatchBytes = 64 << 10
 )
 
-// attachReader needs mu. A watch that begins in the past has a reader of its own, which finds out whether that is compacted.
+// attachReader needs mu. A watch that begins in the past has a reader of its own, which finds out whether that is
+// compacted.
 func (w *watchStream) attachReader(added *watch, keys raftstore.Range, isFromPast bool) {
 	filters := added.request.Filters
 	selected := selection{
-		keys, added.request.PrevKv, slices.Contains(filters, pb.WatchCreateRequest_NOPUT), slices.Contains(filters, pb.WatchCreateRequest_NODELETE),
+		keys,
+		added.request.PrevKv,
+		slices.Contains(filters, pb.WatchCreateRequest_NOPUT),
+		slices.Contains(filters, pb.WatchCreateRequest_NODELETE),
 	}
 	r := w.newestReaders[selected]
 	if r == nil || isFromPast || r.queuedThrough >= added.from || added.from-r.queuedThrough > maxReaderLag {
 		ctx, cancel := context.WithCancel(w.ctx)
-		r = &reader{selection: selected, cancel: cancel, requestProgress: make(chan struct{}, 1), queuedThrough: added.from - 1}
+		r = &reader{
+			selection:       selected,
+			cancel:          cancel,
+			requestProgress: make(chan struct{}, 1),
+			queuedThrough:   added.from - 1,
+		}
 		w.newestReaders[selected] = r
 		w.running.Go(func() { w.followHistory(ctx, r, added.from) })
 	}
@@ -98,7 +107,8 @@ func (w *watchStream) followHistory(ctx context.Context, r *reader, from raftsto
 	}
 }
 
-// awaitBarrier lets a reader whose next events are beyond the barrier wait without the turn, which others need to get there.
+// awaitBarrier lets a reader whose next events are beyond the barrier wait without the turn, which others need to get
+// there.
 func (w *watchStream) awaitBarrier(ctx context.Context, r *reader, next raftstore.Revision) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -108,7 +118,9 @@ func (w *watchStream) awaitBarrier(ctx context.Context, r *reader, next raftstor
 }
 
 // queueHistory returns the revision from which the reader must read again, or 0 when it has ended.
-func (w *watchStream) queueHistory(ctx context.Context, r *reader, history iter.Seq2[raftstore.Batch, error], hasTurn bool) (again raftstore.Revision) {
+func (w *watchStream) queueHistory(
+	ctx context.Context, r *reader, history iter.Seq2[raftstore.Batch, error], hasTurn bool,
+) (again raftstore.Revision) {
 	for batch, err := range history { // it yields at least once, and at once if it is begun again
 		if compacted, ok := errors.AsType[*raftstore.CompactedError](err); ok {
 			w.withRoom(func() { again = w.cancelCompacted(r, max(compacted.Oldest, 1)) })
@@ -130,7 +142,8 @@ func (w *watchStream) queueHistory(ctx context.Context, r *reader, history iter.
 	return again
 }
 
-// cancelCompacted needs mu. Watches that have joined later may have missed nothing. It returns the first revision of those, or 0.
+// cancelCompacted needs mu. Watches that have joined later may have missed nothing. It returns the first revision of
+// those, or 0.
 func (w *watchStream) cancelCompacted(r *reader, oldest raftstore.Revision) (from raftstore.Revision) {
 	from = math.MaxUint64
 	for _, own := range slices.Clone(r.watches) {
@@ -152,7 +165,8 @@ func (w *watchStream) queueBatch(ctx context.Context, r *reader, batch raftstore
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	isLarge := size > largeBatchBytes // it must not take the room that the reader with the turn has waited for
-	for ctx.Err() == nil && (w.isBeyondBarrier(r, batch.Revision) || !hasTurn && (w.queue.isFull || isLarge && len(w.turn) > 0)) {
+	for ctx.Err() == nil && (w.isBeyondBarrier(r, batch.Revision) ||
+		!hasTurn && (w.queue.isFull || isLarge && len(w.turn) > 0)) {
 		if size > 0 && (hasTurn || w.queue.isFull || isLarge) {
 			return true
 		}
@@ -171,7 +185,8 @@ func (w *watchStream) queueBatch(ctx context.Context, r *reader, batch raftstore
 			own.isIdle, own.isProgressDue = false, false
 			w.server.events.Add(uint64(len(events)))
 			w.queue.addEvents(own, header, events, size)
-		case len(events) == 0 && own.isProgressDue && batch.Revision >= max(r.queuedThrough, own.from-1, uint64(own.request.StartRevision)):
+		case len(events) == 0 && own.isProgressDue &&
+			batch.Revision >= max(r.queuedThrough, own.from-1, uint64(own.request.StartRevision)):
 			own.isProgressDue, own.growing = false, nil
 			w.queue.addResponse(&pb.WatchResponse{Header: header, WatchId: own.id})
 		}

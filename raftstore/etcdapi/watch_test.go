@@ -15,7 +15,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/etcdapi"
 )
 
-var progressRequest = &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}
+var progressRequest = &pb.WatchRequest{
+	RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}},
+}
 
 // Progress must come after all events up to its revision, and before all later ones, of every watch.
 func TestProgressSpeaksForAllWatchesOfAStream(t *testing.T) {
@@ -43,7 +45,8 @@ func TestProgressSpeaksForAllWatchesOfAStream(t *testing.T) {
 			for _, event := range response.Events {
 				through[response.WatchId]++
 				if event.Kv.ModRevision != through[response.WatchId] {
-					l.Fatalf("watch %d got revision %d, want %d", response.WatchId, event.Kv.ModRevision, through[response.WatchId])
+					l.Fatalf("watch %d got revision %d, want %d",
+						response.WatchId, event.Kv.ModRevision, through[response.WatchId])
 				}
 			}
 			if response.WatchId == -1 {
@@ -60,7 +63,11 @@ func TestIdleWatchIsNotifiedIfItHasAsked(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		stream := must(l.dial(l.serve("n0", etcdapi.Config{ProgressInterval: time.Second}), nil).Watch(l.ctx))
 		stream.Send(createRequest(&pb.WatchCreateRequest{Key: []byte("silent")}))
-		stream.Send(createRequest(&pb.WatchCreateRequest{Key: []byte("future"), ProgressNotify: true, StartRevision: 100}))
+		stream.Send(createRequest(&pb.WatchCreateRequest{
+			Key:            []byte("future"),
+			ProgressNotify: true,
+			StartRevision:  100,
+		}))
 		stream.Send(createRequest(&pb.WatchCreateRequest{Key: []byte("k"), ProgressNotify: true}))
 		stream.Send(progressRequest) // not answered, because one watch has not begun
 		began := time.Now()
@@ -68,7 +75,8 @@ func TestIdleWatchIsNotifiedIfItHasAsked(t *testing.T) {
 		var got []string
 		for len(got) < 3 {
 			if r := must(stream.Recv()); !r.Created {
-				got = append(got, fmt.Sprint(time.Since(began).Truncate(500*time.Millisecond), r.WatchId, r.Header.Revision, len(r.Events)))
+				got = append(got, fmt.Sprint(time.Since(began).Truncate(500*time.Millisecond), r.WatchId,
+					r.Header.Revision, len(r.Events)))
 			}
 		}
 		if got := strings.Join(got, ", "); got != "500ms 2 2 1, 2s 2 3 0, 3s 2 3 0" {
@@ -86,7 +94,12 @@ func TestOnlyAWatchThatAsksGetsFragments(t *testing.T) {
 		c := l.connectTo("n0")
 		for asks, want := range map[bool]string{true: "[1 true 1 true 1 false]", false: "[3 false]"} {
 			stream := must(c.Watch(l.ctx))
-			stream.Send(createRequest(&pb.WatchCreateRequest{RangeEnd: []byte{0}, StartRevision: int64(rev), PrevKv: true, Fragment: asks}))
+			stream.Send(createRequest(&pb.WatchCreateRequest{
+				RangeEnd:      []byte{0},
+				StartRevision: int64(rev),
+				PrevKv:        true,
+				Fragment:      asks,
+			}))
 			var got []any
 			for r := must(stream.Recv()); r.Created || r.Fragment; {
 				r = must(stream.Recv())
@@ -140,7 +153,10 @@ func TestClientThatDoesNotReadCostsBoundedMemoryAndMissesNothing(t *testing.T) {
 			for i := range streams {
 				streams[i] = must(client.Watch(l.ctx))
 				for range c.watches {
-					streams[i].Send(createRequest(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: int64(first)}))
+					streams[i].Send(createRequest(&pb.WatchCreateRequest{
+						Key:           []byte("k"),
+						StartRevision: int64(first),
+					}))
 				}
 			}
 			// This includes what the client has buffered, and each watch's own state.
@@ -244,7 +260,9 @@ func TestWatchesThatShareAReaderBeginAndEndAlone(t *testing.T) {
 			stream.Send(createRequest(&pb.WatchCreateRequest{Key: key, WatchId: int64(id + 1), StartRevision: from}))
 			must(stream.Recv())
 		}
-		stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: 1}}})
+		stream.Send(&pb.WatchRequest{
+			RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: 1}},
+		})
 		if r := must(stream.Recv()); !r.Canceled || l.Any().Stats().Watchers > 2 { // the server may watch its own rows
 			l.Errorf("%v; %d calls of History", r, l.Any().Stats().Watchers)
 		}

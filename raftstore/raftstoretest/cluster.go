@@ -22,8 +22,8 @@ const Patience = time.Minute
 
 const port = 7000
 
-// Cluster is a set of nodes named n0, n1 and so on. It is safe for concurrent use. A method that cannot do its job fails the
-// test.
+// Cluster is a set of nodes named n0, n1 and so on. It is safe for concurrent use. A method that cannot do its job
+// fails the test.
 type Cluster struct {
 	t         testing.TB
 	net       *memnet.Net
@@ -78,12 +78,20 @@ func OnDisk() Option { return func(c *Cluster) { c.onDisk = true } }
 // Empty returns a cluster without nodes. Use Add to start them.
 func Empty(t testing.TB, opts ...Option) *Cluster {
 	t.Helper()
-	c := &Cluster{t: t, rng: rand.New(rand.NewSource(1)), configure: func(*raftstore.Config) {}, nodes: map[string]*member{}}
+	c := &Cluster{
+		t:         t,
+		rng:       rand.New(rand.NewSource(1)),
+		configure: func(*raftstore.Config) {},
+		nodes:     map[string]*member{},
+	}
 	for _, f := range opts {
 		f(c)
 	}
 	c.net = memnet.New(memnet.Config{
-		Seed: c.rng.Uint64(), Link: memnet.Link{Latency: 100 * time.Microsecond, Jitter: 100 * time.Microsecond}, DialTimeout: 2 * time.Second, Timeout: 5 * time.Second,
+		Seed:        c.rng.Uint64(),
+		Link:        memnet.Link{Latency: 100 * time.Microsecond, Jitter: 100 * time.Microsecond},
+		DialTimeout: 2 * time.Second,
+		Timeout:     5 * time.Second,
 	})
 	if c.onDisk {
 		t.TempDir() // registers the removal first, so that it runs after the nodes are closed
@@ -109,7 +117,12 @@ func (c *Cluster) Add(mod func(*raftstore.Config)) string {
 	c.mu.Lock()
 	name := fmt.Sprint("n", len(c.nodes))
 	m := &member{name: name, host: c.net.Host(name), port: port}
-	m.cfg = raftstore.Config{Name: name, Dir: "data", Network: m.host, Listen: fmt.Sprintf("%s:%d", m.host.Addr(), port)}
+	m.cfg = raftstore.Config{
+		Name:    name,
+		Dir:     "data",
+		Network: m.host,
+		Listen:  fmt.Sprintf("%s:%d", m.host.Addr(), port),
+	}
 	for _, o := range c.nodes {
 		m.cfg.Join = append(m.cfg.Join, fmt.Sprintf("%s:%d", o.host.Addr(), port))
 	}
@@ -186,8 +199,8 @@ func (c *Cluster) Addr(name string) string {
 	return fmt.Sprintf("%s:%d", m.host.Addr(), m.port)
 }
 
-// Network returns the network of a host that is not a node, for a client. [Cluster.Partition], [Cluster.Cut] and [Cluster.Delay]
-// accept its name.
+// Network returns the network of a host that is not a node, for a client. [Cluster.Partition], [Cluster.Cut] and
+// [Cluster.Delay] accept its name.
 func (c *Cluster) Network(name string) clusterparts.Network { return c.net.Host(name) }
 
 // Disk returns a node's disk, or nil with [OnDisk].
@@ -224,8 +237,8 @@ func (c *Cluster) Ready() {
 	}
 }
 
-// Until polls f until it returns true: every 5 ms, and later after a hundredth of the time that it has waited. what describes the
-// condition in the failure message.
+// Until polls f until it returns true: every 5 ms, and later after a hundredth of the time that it has waited. what
+// describes the condition in the failure message.
 func (c *Cluster) Until(what string, f func() bool) {
 	c.t.Helper()
 	for began := time.Now(); !f(); {
@@ -311,8 +324,8 @@ func (c *Cluster) Resume(name string) {
 	}
 }
 
-// Stop resumes a node if it is paused, and closes it. Restart brings it back. A storage error from Close does not fail the
-// test, since the test has injected it.
+// Stop resumes a node if it is paused, and closes it. Restart brings it back. A storage error from Close does not fail
+// the test, since the test has injected it.
 func (c *Cluster) Stop(name string) {
 	c.t.Helper()
 	c.Resume(name)
@@ -332,8 +345,8 @@ func (c *Cluster) detachStore(name string) *raftstore.Store {
 	return s
 }
 
-// Crash stops a node as a power loss does: a random part of its unsynced writes is lost. ([disk.Disk.Crash] with nil loses
-// all of them.)
+// Crash stops a node as a power loss does: a random part of its unsynced writes is lost. ([disk.Disk.Crash] with nil
+// loses all of them.)
 func (c *Cluster) Crash(name string) {
 	c.abortNode(name, func(d *disk.Disk) *disk.Disk {
 		c.mu.Lock()
@@ -367,7 +380,8 @@ func (c *Cluster) abortNode(name string, end func(*disk.Disk) *disk.Disk) {
 	c.mu.Unlock()
 }
 
-// Wipe gives a stopped node an empty disk. After Restart it joins through the other nodes as a new peer with its old name.
+// Wipe gives a stopped node an empty disk. After Restart it joins through the other nodes as a new peer with its old
+// name.
 func (c *Cluster) Wipe(name string) {
 	m := c.memberNamed(name)
 	c.mu.Lock()

@@ -36,7 +36,8 @@ func TestCluster(t *testing.T) {
 }
 
 func injectEveryFault(t *testing.T, opts ...raftstoretest.Option) {
-	c := raftstoretest.New(t, 3, append(opts, raftstoretest.Seed(7))...) // with short timeouts, a busy disk would never finish a vote
+	// With short timeouts, a busy disk would never finish a vote.
+	c := raftstoretest.New(t, 3, append(opts, raftstoretest.Seed(7))...)
 	ctx := context.Background()
 	if _, err := c.Any().Put(ctx, "k", nil); err != nil {
 		t.Fatal(err)

@@ -26,7 +26,9 @@ func (fixedStore) Put(context.Context, string, []byte, ...raftstore.WriteOption)
 	return 1, nil
 }
 
-func (s fixedStore) Watch(ctx context.Context, _ raftstore.Range, _ ...raftstore.WatchOption) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
+func (s fixedStore) Watch(
+	ctx context.Context, _ raftstore.Range, _ ...raftstore.WatchOption,
+) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
 	return clusterparts.Of(func(kv raftstore.KV) string { return kv.Key }, s.rows...)(ctx)
 }
 
@@ -39,14 +41,21 @@ type benchRow struct {
 func BenchmarkThousandRows(b *testing.B) {
 	var store fixedStore
 	for i := range 1000 {
-		value, err := json.Marshal(benchRow{Name: fmt.Sprint("web-", i), Node: fmt.Sprint("n", i%50), Labels: map[string]string{"app": "web"}})
+		value, err := json.Marshal(benchRow{
+			Name:   fmt.Sprint("web-", i),
+			Node:   fmt.Sprint("n", i%50),
+			Labels: map[string]string{"app": "web"},
+		})
 		if err != nil {
 			b.Fatal(err)
 		}
 		store.rows = append(store.rows, raftstore.KV{Key: fmt.Sprint("/rows/", i), Value: value, Mod: 1})
 	}
 	ctx := b.Context()
-	rows := table.NewOn(store, "/rows/", table.Index[benchRow]{Name: "node", Keys: func(r benchRow) []string { return []string{r.Node} }})
+	rows := table.NewOn(store, "/rows/", table.Index[benchRow]{
+		Name: "node",
+		Keys: func(r benchRow) []string { return []string{r.Node} },
+	})
 	cache, err := table.OpenCache(ctx, rows)
 	if err != nil {
 		b.Fatal(err)

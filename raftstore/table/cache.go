@@ -8,12 +8,12 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Cache is an in-memory copy of a table, updated by a watch. It is safe for concurrent use. The values that it returns are
-// shared, and callers must not modify them.
+// Cache is an in-memory copy of a table, updated by a watch. It is safe for concurrent use. The values that it returns
+// are shared, and callers must not modify them.
 //
-// A cache may lag behind its node. To read a particular write, call WaitRevision first. Each revision is applied atomically,
-// so the result of one call belongs to one revision. When the store stops, the cache retains its rows and reports the reason
-// through Done and Err.
+// A cache may lag behind its node. To read a particular write, call WaitRevision first. Each revision is applied
+// atomically, so the result of one call belongs to one revision. When the store stops, the cache retains its rows and
+// reports the reason through Done and Err.
 type Cache[T any] struct{ core cacheCore }
 
 // OpenCache returns a cache once it has loaded the whole table. ctx limits only that wait; the cache runs until Close.
@@ -35,8 +35,8 @@ func (c *Cache[T]) Get(key string) (row Row[T], ok bool) {
 	return row, e != nil
 }
 
-// GetPacked is [Cache.Get] for a caller that keeps many rows: with Codec.DecodePacked, the function that returns the value takes no
-// memory beyond the cache's, and with Codec.DecodeBorrowed a few words.
+// GetPacked is [Cache.Get] for a caller that keeps many rows: with Codec.DecodePacked, the function that returns the
+// value takes no memory beyond the cache's, and with Codec.DecodeBorrowed a few words.
 func GetPacked[T any](c *Cache[T], key string) (row Row[func() T], ok bool) {
 	e := c.core.get(key)
 	if e == nil {
@@ -59,14 +59,15 @@ func (c *Cache[T]) Len() int { return c.core.len() }
 // All returns all rows as they were at one moment, in the order of their keys.
 func (c *Cache[T]) All() []Row[T] { return typedEntries[T](c.core.all()) }
 
-// By returns the rows that have value in the named index, sorted by key. Its cost depends only on the number of matches. An
-// unknown index matches nothing.
+// By returns the rows that have value in the named index, sorted by key. Its cost depends only on the number of
+// matches. An unknown index matches nothing.
 func (c *Cache[T]) By(index, value string) []Row[T] { return typedEntries[T](c.core.by(index, value)) }
 
 // Revision returns the revision that the cache has reached.
 func (c *Cache[T]) Revision() raftstore.Revision { return c.core.revision() }
 
-// WaitRevision waits until the cache has reached r. It fails with ctx's error or with the reason that the cache stopped.
+// WaitRevision waits until the cache has reached r. It fails with ctx's error or with the reason that the cache
+// stopped.
 func (c *Cache[T]) WaitRevision(ctx context.Context, r raftstore.Revision) error {
 	return c.core.waitRevision(ctx, r)
 }
@@ -78,7 +79,8 @@ func (c *Cache[T]) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[T], e
 	return func(yield func(clusterparts.Event[T], error) bool) { c.core.watch(ctx, yield, nil) }
 }
 
-// WatchBorrowed is [Cache.Watch] for a caller that keeps no value: with Codec.DecodeBorrowed, each is valid only until the next event.
+// WatchBorrowed is [Cache.Watch] for a caller that keeps no value: with Codec.DecodeBorrowed, each is valid only until
+// the next event.
 func WatchBorrowed[T any](c *Cache[T]) clusterparts.Watch[T] {
 	return func(ctx context.Context) iter.Seq2[clusterparts.Event[T], error] {
 		return func(yield func(clusterparts.Event[T], error) bool) { c.core.watch(ctx, yield, new(any)) }

@@ -90,7 +90,8 @@ func (c *cacheCore) open(ctx context.Context, t *tableCore) error {
 func (c *cacheCore) followTable(ctx context.Context) error {
 	var changes []change
 	inSnapshot := true
-	for ev, err := range c.table.store.Watch(ctx, raftstore.Range{Prefix: c.table.prefix}, raftstore.ProgressOn(c.progress)) {
+	for ev, err := range c.table.store.Watch(ctx, raftstore.Range{Prefix: c.table.prefix},
+		raftstore.ProgressOn(c.progress)) {
 		if err != nil {
 			return err
 		}
@@ -125,8 +126,8 @@ func (c *cacheCore) followTable(ctx context.Context) error {
 	return clusterparts.ErrWatchEnded
 }
 
-// markSeen keeps a cached row at the end of a snapshot, also if its new value does not decode. Revisions alone do not tell whether it
-// is unchanged: a restored backup may have another value at the same one.
+// markSeen keeps a cached row at the end of a snapshot, also if its new value does not decode. Revisions alone do not
+// tell whether it is unchanged: a restored backup may have another value at the same one.
 func (c *cacheCore) markSeen(key string, rev raftstore.Revision, sum uint64) (unchanged bool) {
 	e := c.get(key)
 	if e == nil || e.seen == c.resets { // a change of it may be pending

@@ -77,12 +77,19 @@ func (f *fake) Range(_ context.Context, r raftstore.Range, _ ...raftstore.ReadOp
 	}
 }
 
-func (f *fake) Put(_ context.Context, key string, value []byte, _ ...raftstore.WriteOption) (rev raftstore.Revision, _ error) {
+func (f *fake) Put(
+	_ context.Context, key string, value []byte, _ ...raftstore.WriteOption,
+) (rev raftstore.Revision, _ error) {
 	f.change(func() {
 		f.rev++
 		rev = f.rev
 		f.kvs[key] = raftstore.KV{Key: key, Value: value, Mod: f.rev}
-		f.events = append(f.events, clusterparts.Event[raftstore.KV]{Op: clusterparts.Put, Key: key, Value: f.kvs[key], Revision: f.rev})
+		f.events = append(f.events, clusterparts.Event[raftstore.KV]{
+			Op:       clusterparts.Put,
+			Key:      key,
+			Value:    f.kvs[key],
+			Revision: f.rev,
+		})
 	})
 	return rev, nil
 }
@@ -92,18 +99,26 @@ func (f *fake) Delete(_ context.Context, key string, _ ...raftstore.WriteOption)
 		if _, ok := f.kvs[key]; ok {
 			f.rev++
 			delete(f.kvs, key)
-			f.events = append(f.events, clusterparts.Event[raftstore.KV]{Op: clusterparts.Delete, Key: key, Revision: f.rev})
+			f.events = append(f.events, clusterparts.Event[raftstore.KV]{
+				Op:       clusterparts.Delete,
+				Key:      key,
+				Revision: f.rev,
+			})
 		}
 		rev = f.rev
 	})
 	return rev, nil
 }
 
-func (f *fake) Update(context.Context, func(*raftstore.Tx) error, ...raftstore.WriteOption) (raftstore.Revision, error) {
+func (f *fake) Update(
+	context.Context, func(*raftstore.Tx) error, ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	panic("the fake has no Update")
 }
 
-func (f *fake) Watch(ctx context.Context, r raftstore.Range, _ ...raftstore.WatchOption) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
+func (f *fake) Watch(
+	ctx context.Context, r raftstore.Range, _ ...raftstore.WatchOption,
+) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
 	return func(yield func(clusterparts.Event[raftstore.KV], error) bool) {
 		f.mu.Lock()
 		resets := f.resets - 1
@@ -117,7 +132,12 @@ func (f *fake) Watch(ctx context.Context, r raftstore.Range, _ ...raftstore.Watc
 					out = append(out, clusterparts.Event[raftstore.KV]{Op: clusterparts.Reset})
 				}
 				for _, kv := range f.snapshot(r.Prefix) {
-					out = append(out, clusterparts.Event[raftstore.KV]{Op: clusterparts.Put, Key: kv.Key, Value: kv, Revision: kv.Mod})
+					out = append(out, clusterparts.Event[raftstore.KV]{
+						Op:       clusterparts.Put,
+						Key:      kv.Key,
+						Value:    kv,
+						Revision: kv.Mod,
+					})
 				}
 				out = append(out, clusterparts.Event[raftstore.KV]{Op: clusterparts.Synced, Revision: f.rev})
 			}
@@ -125,7 +145,10 @@ func (f *fake) Watch(ctx context.Context, r raftstore.Range, _ ...raftstore.Watc
 				if ev := f.events[at]; strings.HasPrefix(ev.Key, r.Prefix) {
 					out = append(out, ev)
 				}
-				out = append(out, clusterparts.Event[raftstore.KV]{Op: clusterparts.Progress, Revision: f.events[at].Revision})
+				out = append(out, clusterparts.Event[raftstore.KV]{
+					Op:       clusterparts.Progress,
+					Revision: f.events[at].Revision,
+				})
 			}
 			wake, err := f.wake, f.err
 			f.mu.Unlock()

@@ -11,7 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/lease"
 )
 
-// workQueue is Reconcile's work queue: the keys that are due now or later. Its methods take the current time as an argument.
+// workQueue is Reconcile's work queue: the keys that are due now or later. Its methods take the current time as an
+// argument.
 type workQueue struct {
 	cfg  ReconcileConfig
 	wake chan struct{} // signalled when takeDueKey may have a new result
@@ -51,8 +52,8 @@ func (q *workQueue) markChanged(key string, now time.Time) {
 	chans.Signal(q.wake)
 }
 
-// dueAfterChange returns the new due time of a changed key that was due at at. That is now or, after a failure, MinBackoff from
-// now, because the failing function may have made the change itself.
+// dueAfterChange returns the new due time of a changed key that was due at at. That is now or, after a failure,
+// MinBackoff from now, because the failing function may have made the change itself.
 func (q *workQueue) dueAfterChange(it *keyState, at, now time.Time) time.Time {
 	if it.failures > 0 {
 		now = now.Add(q.cfg.MinBackoff)
@@ -63,7 +64,8 @@ func (q *workQueue) dueAfterChange(it *keyState, at, now time.Time) time.Time {
 	return at
 }
 
-// takeDueKey removes and returns the first key if it is due. Otherwise wait is the time until then, or 0 if the queue is empty.
+// takeDueKey removes and returns the first key if it is due. Otherwise wait is the time until then, or 0 if the queue
+// is empty.
 func (q *workQueue) takeDueKey(now time.Time) (key string, ok bool, wait time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

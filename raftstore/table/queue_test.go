@@ -23,12 +23,13 @@ func TestReconcileResync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
 		calls := map[string][]time.Time{}
-		r := reconcile(t, ReconcileConfig{Resync: 10 * time.Minute}, func(_ context.Context, _ *Cache[pod], key string) (time.Duration, error) {
-			mu.Lock()
-			defer mu.Unlock()
-			calls[key] = append(calls[key], time.Now())
-			return 0, nil
-		})
+		r := reconcile(t, ReconcileConfig{Resync: 10 * time.Minute},
+			func(_ context.Context, _ *Cache[pod], key string) (time.Duration, error) {
+				mu.Lock()
+				defer mu.Unlock()
+				calls[key] = append(calls[key], time.Now())
+				return 0, nil
+			})
 		for i := range 20 {
 			r.table.Put(t.Context(), fmt.Sprint(i), pod{})
 		}
@@ -69,12 +70,13 @@ func TestReconcileRate(t *testing.T) {
 		const rate, rows = 10, 100
 		var mu sync.Mutex
 		var calls []time.Time
-		r := reconcile(t, ReconcileConfig{Workers: 8, Rate: rate}, func(context.Context, *Cache[pod], string) (time.Duration, error) {
-			mu.Lock()
-			defer mu.Unlock()
-			calls = append(calls, time.Now())
-			return 0, nil
-		})
+		r := reconcile(t, ReconcileConfig{Workers: 8, Rate: rate},
+			func(context.Context, *Cache[pod], string) (time.Duration, error) {
+				mu.Lock()
+				defer mu.Unlock()
+				calls = append(calls, time.Now())
+				return 0, nil
+			})
 		time.Sleep(time.Minute) // the burst is capped at one second's worth
 		for i := range rows {
 			r.table.Put(t.Context(), fmt.Sprint(i), pod{})
@@ -231,7 +233,8 @@ func TestReconcileAlso(t *testing.T) {
 			mu.Lock()
 			for key, node := range at {
 				if seen[key] != want[node] {
-					t.Errorf("seed %d: %s was looked at when %s was %q, it is %q", seed, key, node, seen[key], want[node])
+					t.Errorf("seed %d: %s was looked at when %s was %q, it is %q",
+						seed, key, node, seen[key], want[node])
 				}
 			}
 			mu.Unlock()
@@ -241,8 +244,13 @@ func TestReconcileAlso(t *testing.T) {
 			}
 			// If one source stops, Reconcile stops.
 			mine := errors.New("mine")
-			err := Reconcile(t.Context(), c, func(context.Context, string) (time.Duration, error) { return 0, nil }, ReconcileConfig{
-				Also: []func(context.Context, func(string)) error{func(_ context.Context, due func(string)) error { due("x"); return mine }},
+			err := Reconcile(t.Context(), c, func(context.Context, string) (time.Duration, error) {
+				return 0, nil
+			}, ReconcileConfig{
+				Also: []func(context.Context, func(string)) error{func(_ context.Context, due func(string)) error {
+					due("x")
+					return mine
+				}},
 			})
 			if !errors.Is(err, mine) {
 				t.Error(err)
@@ -295,8 +303,8 @@ func TestMapped(t *testing.T) {
 	})
 }
 
-// TestReconcileHeld rotates leadership under partitions. Each call must see the writes of earlier leaders, and no fenced
-// step may be repeated or skipped.
+// TestReconcileHeld rotates leadership under partitions. Each call must see the writes of earlier leaders, and no
+// fenced step may be repeated or skipped.
 func TestReconcileHeld(t *testing.T) {
 	terms := 0
 	for seed := range scale.Seeds(t, 6) { // a unit costs about 0.3 s
@@ -309,7 +317,9 @@ func TestReconcileHeld(t *testing.T) {
 			var mu sync.Mutex
 			type stamp struct{ Wanted, Done int }
 			wrote := map[string]raftstore.Revision{} // by the most recent leader
-			work := func(ctx context.Context, held *raftstore.Held, name string, tab *Table[stamp], cache *Cache[stamp]) error {
+			work := func(
+				ctx context.Context, held *raftstore.Held, name string, tab *Table[stamp], cache *Cache[stamp],
+			) error {
 				mu.Lock()
 				terms++
 				known := map[string]raftstore.Revision{}
@@ -320,7 +330,8 @@ func TestReconcileHeld(t *testing.T) {
 				return Reconcile(ctx, cache, func(ctx context.Context, key string) (time.Duration, error) {
 					row, ok := cache.Get(key)
 					if ok && row.Revision < known[key] {
-						t.Errorf("seed %d: %s begins with revision %d of %s, %d was written before", seed, name, row.Revision, key, known[key])
+						t.Errorf("seed %d: %s begins with revision %d of %s, %d was written before",
+							seed, name, row.Revision, key, known[key])
 					}
 					if !ok || row.Value.Done == row.Value.Wanted {
 						return 0, nil
@@ -328,7 +339,8 @@ func TestReconcileHeld(t *testing.T) {
 					op, stop := context.WithTimeout(ctx, 3*time.Second)
 					defer stop()
 					row.Value.Done++
-					rev, err := tab.Put(op, key, row.Value, raftstore.If(held.Fence()), raftstore.IfRevision(row.Revision))
+					rev, err := tab.Put(op, key, row.Value, raftstore.If(held.Fence()),
+						raftstore.IfRevision(row.Revision))
 					if err == nil {
 						mu.Lock()
 						wrote[key] = max(wrote[key], rev)
@@ -349,11 +361,12 @@ func TestReconcileHeld(t *testing.T) {
 				defer cache.Close()
 				wg.Go(func() {
 					for run.Err() == nil { // lead for a while, then step down
-						err := s.Lead(run, "worker", []byte(name), func(ctx context.Context, held *raftstore.Held) error {
-							short, stop := context.WithTimeout(ctx, time.Second)
-							defer stop()
-							return work(short, held, s.Stats().Name, tab, cache)
-						})
+						err := s.Lead(run, "worker", []byte(name),
+							func(ctx context.Context, held *raftstore.Held) error {
+								short, stop := context.WithTimeout(ctx, time.Second)
+								defer stop()
+								return work(short, held, s.Stats().Name, tab, cache)
+							})
 						if err != nil {
 							t.Error(err)
 						}
@@ -372,7 +385,8 @@ func TestReconcileHeld(t *testing.T) {
 				c.Heal()
 				for i := range 4 {
 					op, stop := context.WithTimeout(ctx, 20*time.Second)
-					if _, err := writer.Update(op, fmt.Sprint(i), func(s *stamp) error { s.Wanted += 3; return nil }); err != nil {
+					_, err := writer.Update(op, fmt.Sprint(i), func(s *stamp) error { s.Wanted += 3; return nil })
+					if err != nil {
 						t.Error(err)
 					}
 					stop()

@@ -22,20 +22,20 @@ type ReconcileConfig struct {
 	// MinBackoff is the wait after a key's first failure, doubled by each further one until a call succeeds: at least
 	// 1 ms, default 100 ms.
 	MinBackoff time.Duration
-	// MaxBackoff is the longest such wait: at least MinBackoff, at most 24 h, default 1 min. Every wait is shortened by up
-	// to a half at random, so that keys that failed together do not come back together.
+	// MaxBackoff is the longest such wait: at least MinBackoff, at most 24 h, default 1 min. Every wait is shortened by
+	// up to a half at random, so that keys that failed together do not come back together.
 	MaxBackoff time.Duration
-	// Resync repeats the call for each row this long after its last success, even if the row is unchanged, to catch external
-	// changes. It is shortened by up to a tenth at random. At least 1 s; default 0: never.
+	// Resync repeats the call for each row this long after its last success, even if the row is unchanged, to catch
+	// external changes. It is shortened by up to a tenth at random. At least 1 s; default 0: never.
 	Resync time.Duration
 	// Rate limits the calls per second across all keys, with a burst of one second's calls. Default 0: no limit.
 	Rate int
-	// Held, if set, ties Reconcile to a lock or a leadership ([raftstore.Store.Lead]). Calls begin once the cache has all
-	// fenced writes of earlier holders, and stop when the lock is lost. The function must still fence its own writes with
-	// raftstore.If(Held.Fence()).
+	// Held, if set, ties Reconcile to a lock or a leadership ([raftstore.Store.Lead]). Calls begin once the cache has
+	// all fenced writes of earlier holders, and stop when the lock is lost. The function must still fence its own
+	// writes with raftstore.If(Held.Fence()).
 	Held *raftstore.Held
-	// Also lists additional event sources; see [Mapped]. Each function runs until ctx ends and calls due to queue a key,
-	// which need not have a row. If one returns early or panics, Reconcile returns its error.
+	// Also lists additional event sources; see [Mapped]. Each function runs until ctx ends and calls due to queue a
+	// key, which need not have a row. If one returns early or panics, Reconcile returns its error.
 	Also []func(ctx context.Context, due func(key string)) error
 	// Logger gets a warning for each failure. Default: none.
 	Logger *slog.Logger
@@ -78,19 +78,24 @@ func (c *ReconcileConfig) setDefaults() error {
 	return errs.Err()
 }
 
-// Reconcile calls f for every key in the cache, and again whenever a key changes or is deleted, so that f can bring external
-// state in line with the row. f reads the row from the cache, where it may already be newer or deleted.
+// Reconcile calls f for every key in the cache, and again whenever a key changes or is deleted, so that f can bring
+// external state in line with the row. f reads the row from the cache, where it may already be newer or deleted.
 //
-// Calls for one key never overlap; changes during a call cause one more call. If f returns an error or panics, it is retried
-// with exponential backoff, or after MinBackoff if the key changes. If it returns a positive duration, it is called again
-// after that time, or earlier if the key changes. f's ctx is cancelled when Reconcile stops.
+// Calls for one key never overlap; changes during a call cause one more call. If f returns an error or panics, it is
+// retried with exponential backoff, or after MinBackoff if the key changes. If it returns a positive duration, it is
+// called again after that time, or earlier if the key changes. f's ctx is cancelled when Reconcile stops.
 //
-// A deletion is missed if no Reconcile is running at the time. If that matters, mark the row for deletion and let f delete
-// it after cleaning up.
+// A deletion is missed if no Reconcile is running at the time. If that matters, mark the row for deletion and let f
+// delete it after cleaning up.
 //
-// Reconcile returns nil when ctx ends. Otherwise it returns the cache's error, Held.Err (nil after Release), or the error of
-// a function in Also. It waits for running calls and drops queued keys.
-func Reconcile[T any](ctx context.Context, c *Cache[T], f func(ctx context.Context, key string) (after time.Duration, err error), cfg ReconcileConfig) error {
+// Reconcile returns nil when ctx ends. Otherwise it returns the cache's error, Held.Err (nil after Release), or the
+// error of a function in Also. It waits for running calls and drops queued keys.
+func Reconcile[T any](
+	ctx context.Context,
+	c *Cache[T],
+	f func(ctx context.Context, key string) (after time.Duration, err error),
+	cfg ReconcileConfig,
+) error {
 	if err := cfg.setDefaults(); err != nil {
 		return err
 	}
@@ -100,7 +105,9 @@ func Reconcile[T any](ctx context.Context, c *Cache[T], f func(ctx context.Conte
 	return c.core.reconcile(ctx, f, cfg)
 }
 
-func (c *cacheCore) reconcile(ctx context.Context, f func(context.Context, string) (time.Duration, error), cfg ReconcileConfig) error {
+func (c *cacheCore) reconcile(
+	ctx context.Context, f func(context.Context, string) (time.Duration, error), cfg ReconcileConfig,
+) error {
 	run, cancel := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -181,19 +188,23 @@ func reconcileResult(ctx, run context.Context, err error) error {
 }
 
 // callReconciler calls f and converts a panic into an error.
-func callReconciler(ctx context.Context, f func(context.Context, string) (time.Duration, error), key string) (after time.Duration, err error) {
+func callReconciler(
+	ctx context.Context, f func(context.Context, string) (time.Duration, error), key string,
+) (after time.Duration, err error) {
 	if panicked := retry.CatchPanic(func() error { after, err = f(ctx, key); return nil }); panicked != nil {
 		return 0, fmt.Errorf("table: %w", panicked)
 	}
 	return after, err
 }
 
-// Mapped turns a watch of other objects into a source for [ReconcileConfig.Also]. keys maps an object to the keys that it
-// affects, and must depend only on its arguments. When an object changes or is deleted, the keys of its previous value are
-// queued too.
+// Mapped turns a watch of other objects into a source for [ReconcileConfig.Also]. keys maps an object to the keys that
+// it affects, and must depend only on its arguments. When an object changes or is deleted, the keys of its previous
+// value are queued too.
 //
 //go:noinline
-func Mapped[U any](watch clusterparts.Watch[U], keys func(key string, value U) []string) func(context.Context, func(string)) error {
+func Mapped[U any](
+	watch clusterparts.Watch[U], keys func(key string, value U) []string,
+) func(context.Context, func(string)) error {
 	return func(ctx context.Context, due func(string)) error {
 		m := keyMapping{due: due, had: map[string][]string{}}
 		for ev, err := range watch(ctx) {

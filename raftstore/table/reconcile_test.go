@@ -24,7 +24,9 @@ type reconcileRun struct {
 	done   chan error
 }
 
-func reconcile(t *testing.T, cfg ReconcileConfig, f func(ctx context.Context, c *Cache[pod], key string) (time.Duration, error)) *reconcileRun {
+func reconcile(
+	t *testing.T, cfg ReconcileConfig, f func(ctx context.Context, c *Cache[pod], key string) (time.Duration, error),
+) *reconcileRun {
 	t.Helper()
 	r := &reconcileRun{f: newFake(), done: make(chan error, 1)}
 	r.table = NewOn(r.f, "/pods/", byNode)
@@ -32,7 +34,9 @@ func reconcile(t *testing.T, cfg ReconcileConfig, f func(ctx context.Context, c 
 	ctx, cancel := context.WithCancel(t.Context())
 	r.cancel = cancel
 	go func() {
-		r.done <- Reconcile(ctx, r.cache, func(ctx context.Context, key string) (time.Duration, error) { return f(ctx, r.cache, key) }, cfg)
+		r.done <- Reconcile(ctx, r.cache, func(ctx context.Context, key string) (time.Duration, error) {
+			return f(ctx, r.cache, key)
+		}, cfg)
 	}()
 	return r
 }
@@ -52,15 +56,16 @@ func TestReconcileBackoff(t *testing.T) {
 		var calls []time.Duration
 		broken := true
 		var mu sync.Mutex
-		r := reconcile(t, ReconcileConfig{MinBackoff: time.Second, MaxBackoff: 8 * time.Second}, func(_ context.Context, _ *Cache[pod], _ string) (time.Duration, error) {
-			mu.Lock()
-			defer mu.Unlock()
-			calls = append(calls, time.Since(start))
-			if broken {
-				return 0, errors.New("broken")
-			}
-			return time.Minute, nil
-		})
+		r := reconcile(t, ReconcileConfig{MinBackoff: time.Second, MaxBackoff: 8 * time.Second},
+			func(_ context.Context, _ *Cache[pod], _ string) (time.Duration, error) {
+				mu.Lock()
+				defer mu.Unlock()
+				calls = append(calls, time.Since(start))
+				if broken {
+					return 0, errors.New("broken")
+				}
+				return time.Minute, nil
+			})
 		called := func() []time.Duration {
 			synctest.Wait()
 			mu.Lock()
@@ -117,7 +122,10 @@ func TestReconcileConverges(t *testing.T) {
 				defer mu.Unlock()
 				return rng.Intn(n)
 			}
-			r := reconcile(t, ReconcileConfig{Workers: 4, MinBackoff: 10 * time.Millisecond}, func(ctx context.Context, c *Cache[pod], key string) (time.Duration, error) {
+			r := reconcile(t, ReconcileConfig{
+				Workers:    4,
+				MinBackoff: 10 * time.Millisecond,
+			}, func(ctx context.Context, c *Cache[pod], key string) (time.Duration, error) {
 				mu.Lock()
 				if busy[key] {
 					t.Errorf("%s is in two hands", key)
@@ -191,7 +199,11 @@ func TestReconcileEnds(t *testing.T) {
 		r.cache.Close()
 
 		fe := (*clusterparts.FieldError)(nil)
-		err := Reconcile(t.Context(), r.cache, nil, ReconcileConfig{Workers: -1, MinBackoff: time.Hour, MaxBackoff: time.Second})
+		err := Reconcile(t.Context(), r.cache, nil, ReconcileConfig{
+			Workers:    -1,
+			MinBackoff: time.Hour,
+			MaxBackoff: time.Second,
+		})
 		if !errors.As(err, &fe) {
 			t.Error(err)
 		}

@@ -18,8 +18,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
 
-// Each revision becomes visible atomically. A marker that moves between rows is always in one of them, and in the index,
-// even on a node that is partitioned, receives snapshots and restarts.
+// Each revision becomes visible atomically. A marker that moves between rows is always in one of them, and in the
+// index, even on a node that is partitioned, receives snapshots and restarts.
 func TestCacheShowsRevisions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
@@ -161,7 +161,10 @@ func TestIndexPanics(t *testing.T) {
 	type room struct{ Owner *string }
 	f, ann := newFake(), "ann"
 	tab := NewOn(f, "/rooms/",
-		Index[room]{"owner", func(r room) []string { return []string{*r.Owner} }}, Index[room]{"all", func(room) []string { return []string{""} }})
+		Index[room]{"owner", func(r room) []string { return []string{*r.Owner} }}, Index[room]{
+			"all",
+			func(room) []string { return []string{""} },
+		})
 	var log bytes.Buffer
 	tab.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	tab.Put(t.Context(), "a", room{})
@@ -182,8 +185,12 @@ func TestAlsoPanics(t *testing.T) {
 	tab.Put(t.Context(), "a", "")
 	c := must[*Cache[string]](t)(OpenCache(t.Context(), tab))
 	defer c.Close()
-	err := Reconcile(t.Context(), c, func(context.Context, string) (time.Duration, error) { return 0, nil }, ReconcileConfig{
-		Also: []func(context.Context, func(string)) error{Mapped(tab.Watch, func(_, v string) []string { return []string{v[1:2]} })},
+	err := Reconcile(t.Context(), c, func(context.Context, string) (time.Duration, error) {
+		return 0, nil
+	}, ReconcileConfig{
+		Also: []func(context.Context, func(string)) error{Mapped(tab.Watch, func(_, v string) []string {
+			return []string{v[1:2]}
+		})},
 	})
 	if err == nil || !strings.Contains(err.Error(), "panic") {
 		t.Error(err)

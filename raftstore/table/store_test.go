@@ -18,7 +18,13 @@ import (
 func oneNode(t *testing.T) (*raftstore.Store, context.Context) {
 	t.Helper()
 	leak.Check(t)
-	s, err := raftstore.Open(raftstore.Config{Name: "a", Dir: "data", FS: disk.New(), BootstrapExpect: 1, HeartbeatTimeout: 50 * time.Millisecond})
+	s, err := raftstore.Open(raftstore.Config{
+		Name:             "a",
+		Dir:              "data",
+		FS:               disk.New(),
+		BootstrapExpect:  1,
+		HeartbeatTimeout: 50 * time.Millisecond,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,13 +79,18 @@ func TestUpdate(t *testing.T) {
 		t.Errorf("%+v, was %+v", again, row)
 	}
 	// A fence that does not hold.
-	if _, err := counters.Update(ctx, "a", add, raftstore.If(raftstore.Exists("/lock"))); !errors.Is(err, raftstore.ErrConflict) {
+	if _, err := counters.Update(ctx, "a", add, raftstore.If(raftstore.Exists("/lock"))); !errors.Is(err,
+		raftstore.ErrConflict) {
 		t.Error(err)
 	}
 	// The update applies only if the row is unchanged, and is not retried.
 	tries := 0
 	count := func(c *counter) error { tries++; return add(c) }
-	for _, o := range []raftstore.WriteOption{raftstore.IfRevision(row.Revision - 1), raftstore.IfAbsent(), raftstore.If(raftstore.Exists("/lock"))} {
+	for _, o := range []raftstore.WriteOption{
+		raftstore.IfRevision(row.Revision - 1),
+		raftstore.IfAbsent(),
+		raftstore.If(raftstore.Exists("/lock")),
+	} {
 		if _, err := counters.Update(ctx, "a", count, o); !errors.Is(err, raftstore.ErrConflict) {
 			t.Error(err)
 		}
@@ -138,7 +149,8 @@ func TestCacheOnStore(t *testing.T) {
 	}
 }
 
-// TestCacheRequestsProgress waits for a write to another table: the cache must request progress instead of waiting for it.
+// TestCacheRequestsProgress waits for a write to another table: the cache must request progress instead of waiting for
+// it.
 func TestCacheRequestsProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
@@ -171,7 +183,8 @@ func TestReconcileWhileLeading(t *testing.T) {
 		led <- s.Lead(run, "placer", nil, func(ctx context.Context, held *raftstore.Held) error {
 			fence = held.Fence()
 			return Reconcile(ctx, c, func(ctx context.Context, key string) (time.Duration, error) {
-				_, err := pods.Update(ctx, key, func(p *pod) error { p.Node = "n1"; return nil }, raftstore.If(held.Fence()))
+				_, err := pods.Update(ctx, key, func(p *pod) error { p.Node = "n1"; return nil },
+					raftstore.If(held.Fence()))
 				return 0, err
 			}, ReconcileConfig{})
 		})

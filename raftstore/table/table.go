@@ -18,7 +18,9 @@ type Store interface {
 	Put(ctx context.Context, key string, value []byte, opts ...raftstore.WriteOption) (raftstore.Revision, error)
 	Delete(ctx context.Context, key string, opts ...raftstore.WriteOption) (raftstore.Revision, error)
 	Update(ctx context.Context, f func(*raftstore.Tx) error, opts ...raftstore.WriteOption) (raftstore.Revision, error)
-	Watch(ctx context.Context, r raftstore.Range, opts ...raftstore.WatchOption) iter.Seq2[clusterparts.Event[raftstore.KV], error]
+	Watch(
+		ctx context.Context, r raftstore.Range, opts ...raftstore.WatchOption,
+	) iter.Seq2[clusterparts.Event[raftstore.KV], error]
 }
 
 // Row is a value with its key, without the table's prefix, and the revision that wrote it.
@@ -28,8 +30,8 @@ type Row[T any] struct {
 	Revision raftstore.Revision
 }
 
-// Index is a secondary index of a [Cache]. Keys returns the zero or more strings under which a value is indexed, and must
-// depend only on the value. If it panics, the value is logged and left out of the index.
+// Index is a secondary index of a [Cache]. Keys returns the zero or more strings under which a value is indexed, and
+// must depend only on the value. If it panics, the value is logged and left out of the index.
 type Index[T any] struct {
 	Name string
 	Keys func(T) []string
@@ -39,17 +41,18 @@ type Index[T any] struct {
 type Codec[T any] struct {
 	Encode func(T) ([]byte, error)
 	Decode func([]byte, *T) error
-	// DecodePacked is for a [Cache] of many large values that have much in common. If it is set, a cache calls it in place of Decode,
-	// keeps unpack, and calls that for each read, from any goroutine. unpack must return equal values each time, and not panic.
+	// DecodePacked is for a [Cache] of many large values that have much in common. If it is set, a cache calls it in
+	// place of Decode, keeps unpack, and calls that for each read, from any goroutine. unpack must return equal values
+	// each time, and not panic.
 	DecodePacked func([]byte) (unpack func() T, err error)
-	// DecodeBorrowed is DecodePacked for values that are costly to allocate, and takes precedence. If scratch is not nil, unpack may
-	// keep a buffer there, and return a value that is valid only until the next call with that scratch. *scratch is nil at first, and
-	// has one user at a time. Only Index.Keys and [WatchBorrowed] get such values.
+	// DecodeBorrowed is DecodePacked for values that are costly to allocate, and takes precedence. If scratch is not
+	// nil, unpack may keep a buffer there, and return a value that is valid only until the next call with that scratch.
+	// *scratch is nil at first, and has one user at a time. Only Index.Keys and [WatchBorrowed] get such values.
 	DecodeBorrowed func([]byte) (unpack func(scratch *any) T, err error)
 }
 
-// ErrUndecodable means that a write was refused because the table could not read the value back. The error also wraps the
-// decoder's. A table whose Codec has only Encode is not checked.
+// ErrUndecodable means that a write was refused because the table could not read the value back. The error also wraps
+// the decoder's. A table whose Codec has only Encode is not checked.
 var ErrUndecodable = errors.New("table: the value would not decode")
 
 // DecodeError reports a stored value that cannot be decoded. The store itself is healthy.
@@ -68,15 +71,16 @@ func (e *DecodeError) Unwrap() error { return e.Err }
 // Table is a typed view of the keys with one prefix. It caches nothing, so any number of tables may share a prefix. Its
 // methods are safe for concurrent use, and return the errors of the store's methods of the same name.
 type Table[T any] struct {
-	// Logger gets one warning for each version of a value that cannot be decoded, and one when an Index panics. Default:
-	// none. Set Logger, Codec and Admit before using the table.
+	// Logger gets one warning for each version of a value that cannot be decoded, and one when an Index panics.
+	// Default: none. Set Logger, Codec and Admit before using the table.
 	Logger *slog.Logger
 	// Codec encodes and decodes values. Default: JSON.
 	Codec Codec[T]
-	// Admit sees each write through this Table, in the write's transaction. old is the stored value, or nil if there is none
-	// that decodes; v is the new one, or nil for a deletion. It may refuse the write, change *v (to keep the fields that have
-	// another author, say) and use other keys through tx. It may run several times, and must not modify what the maps and
-	// slices of v hold, since the caller owns them. With Admit, Put and Delete read the row first. Default: none.
+	// Admit sees each write through this Table, in the write's transaction. old is the stored value, or nil if there is
+	// none that decodes; v is the new one, or nil for a deletion. It may refuse the write, change *v (to keep the
+	// fields that have another author, say) and use other keys through tx. It may run several times, and must not
+	// modify what the maps and slices of v hold, since the caller owns them. With Admit, Put and Delete read the row
+	// first. Default: none.
 	Admit func(tx *raftstore.Tx, key string, old, v *T) error
 
 	core tableCore
@@ -88,8 +92,8 @@ type Stats struct {
 	Refused     uint64 // total versions that could not be decoded
 }
 
-// New returns the table of the keys that begin with prefix, which must end in "/". The indexes apply to its caches. If an
-// argument is invalid, every method returns a *clusterparts.FieldError.
+// New returns the table of the keys that begin with prefix, which must end in "/". The indexes apply to its caches. If
+// an argument is invalid, every method returns a *clusterparts.FieldError.
 func New[T any](s *raftstore.Store, prefix string, indexes ...Index[T]) *Table[T] {
 	return NewOn(s, prefix, indexes...)
 }
@@ -122,8 +126,8 @@ func (t *Table[T]) Get(ctx context.Context, key string, opts ...raftstore.ReadOp
 	return typedRow[T](row), err
 }
 
-// GetTx is Get within Store.Update, whose transaction may span several tables. It returns the row as of the start of the
-// transaction, or as the transaction has written it (then without a revision).
+// GetTx is Get within Store.Update, whose transaction may span several tables. It returns the row as of the start of
+// the transaction, or as the transaction has written it (then without a revision).
 //
 //go:noinline
 func (t *Table[T]) GetTx(tx *raftstore.Tx, key string) (Row[T], error) {
@@ -143,29 +147,34 @@ func (t *Table[T]) PutTx(tx *raftstore.Tx, key string, v T, opts ...raftstore.Wr
 //go:noinline
 func (t *Table[T]) DeleteTx(tx *raftstore.Tx, key string) error { return t.core.deleteTx(tx, key) }
 
-// Put creates or replaces a row. With raftstore.IfAbsent it only creates. Errors: ErrUndecodable, and those of the store.
+// Put creates or replaces a row. With raftstore.IfAbsent it only creates. Errors: ErrUndecodable, and those of the
+// store.
 //
 //go:noinline
-func (t *Table[T]) Put(ctx context.Context, key string, v T, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+func (t *Table[T]) Put(
+	ctx context.Context, key string, v T, opts ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	return t.core.put(ctx, key, &v, opts)
 }
 
-// Update modifies an existing row: it calls f with the row's value and stores the result. If the row changed meanwhile it
-// starts over, so f may run several times. Nothing is written if f returns an error, which Update returns, or leaves the
-// value unchanged. The row keeps its lease.
+// Update modifies an existing row: it calls f with the row's value and stores the result. If the row changed meanwhile
+// it starts over, so f may run several times. Nothing is written if f returns an error, which Update returns, or leaves
+// the value unchanged. The row keeps its lease.
 //
-// Unless Codec.Encode is set, JSON members that T does not know, perhaps from a newer program, are kept at any depth, as long as
-// the object that has them stays. An element of an array is recognized by its contents, else by its member "name", and without
-// one by its order among the changed elements. Put and PutTx replace the whole value.
+// Unless Codec.Encode is set, JSON members that T does not know, perhaps from a newer program, are kept at any depth,
+// as long as the object that has them stays. An element of an array is recognized by its contents, else by its member
+// "name", and without one by its order among the changed elements. Put and PutTx replace the whole value.
 //
-// The options are those of Put. With any option, the row is written even if it is unchanged. A condition that fails, even
-// through a concurrent change, returns raftstore.ErrConflict without a retry.
+// The options are those of Put. With any option, the row is written even if it is unchanged. A condition that fails,
+// even through a concurrent change, returns raftstore.ErrConflict without a retry.
 //
-// Errors: raftstore.ErrNotFound if the row does not exist (an update must not revive a deleted row), a *DecodeError, and
-// those of Put.
+// Errors: raftstore.ErrNotFound if the row does not exist (an update must not revive a deleted row), a *DecodeError,
+// and those of Put.
 //
 //go:noinline
-func (t *Table[T]) Update(ctx context.Context, key string, f func(*T) error, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+func (t *Table[T]) Update(
+	ctx context.Context, key string, f func(*T) error, opts ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	return t.core.update(ctx, key, f, opts)
 }
 
@@ -183,7 +192,8 @@ func (t *Table[T]) Delete(ctx context.Context, key string, opts ...raftstore.Wri
 	return t.core.delete(ctx, key, opts)
 }
 
-// All yields all rows at one revision, sorted by key, and skips values that cannot be decoded. An error ends the sequence.
+// All yields all rows at one revision, sorted by key, and skips values that cannot be decoded. An error ends the
+// sequence.
 //
 //go:noinline
 func (t *Table[T]) All(ctx context.Context, opts ...raftstore.ReadOption) iter.Seq2[Row[T], error] {

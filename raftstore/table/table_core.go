@@ -22,8 +22,9 @@ type tableCore struct {
 	indexes []index
 	err     error // set if New's arguments were invalid
 
-	mu          sync.Mutex
-	undecodable map[string]raftstore.Revision // by revision, so that a read of an old version neither logs again nor clears it
+	mu sync.Mutex
+	// By revision, so that a read of an old version neither logs again nor clears it.
+	undecodable map[string]raftstore.Revision
 	refused     uint64
 }
 
@@ -102,7 +103,8 @@ func (t *tableCore) decodeRowWith(decode func(valueType, []byte) (any, error), k
 func (t *tableCore) indexValuesOf(ix index, row Row[any], scratch *any) (keys []string) {
 	err := retry.CatchPanic(func() error { keys = ix.keys.of(row.Value, scratch); return nil })
 	if log := t.values.settings().logger; err != nil && log != nil {
-		log.Warn("index function panicked; the row is not indexed", "index", ix.name, "key", t.prefix+row.Key, "revision", row.Revision, "error", err)
+		log.Warn("index function panicked; the row is not indexed",
+			"index", ix.name, "key", t.prefix+row.Key, "revision", row.Revision, "error", err)
 	}
 	return keys
 }
@@ -162,7 +164,9 @@ func (t *tableCore) admitWrite(tx *raftstore.Tx, key string, v any) error {
 	return t.values.admit(tx, key, old.Value, v)
 }
 
-func (t *tableCore) put(ctx context.Context, key string, v any, opts []raftstore.WriteOption) (raftstore.Revision, error) {
+func (t *tableCore) put(
+	ctx context.Context, key string, v any, opts []raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	if err := t.checkRowKey(key); err != nil {
 		return 0, err
 	}
@@ -191,7 +195,9 @@ func (t *tableCore) putTx(tx *raftstore.Tx, key string, v any, opts []raftstore.
 }
 
 // update is [Table.Update]. f is a func(*T) error.
-func (t *tableCore) update(ctx context.Context, key string, f any, opts []raftstore.WriteOption) (raftstore.Revision, error) {
+func (t *tableCore) update(
+	ctx context.Context, key string, f any, opts []raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	if err := t.checkRowKey(key); err != nil {
 		return 0, err
 	}
@@ -290,7 +296,9 @@ func (t *tableCore) all(ctx context.Context, opts []raftstore.ReadOption, yield 
 //
 //go:noinline
 func (t *tableCore) watch(ctx context.Context, yield any) {
-	t.yieldEvents(ctx, func(ev clusterparts.Event[any], err error) bool { return t.values.yieldEvent(yield, nil, ev, err) })
+	t.yieldEvents(ctx, func(ev clusterparts.Event[any], err error) bool {
+		return t.values.yieldEvent(yield, nil, ev, err)
+	})
 }
 
 func (t *tableCore) yieldEvents(ctx context.Context, yield func(clusterparts.Event[any], error) bool) {

@@ -83,7 +83,8 @@ func TestTable(t *testing.T) {
 		break
 	}
 	de := (*DecodeError)(nil)
-	if _, err := pods.Get(ctx, "bad"); !errors.As(err, &de) || de.Key != "/pods/bad" || de.Revision != 4 || de.Err == nil {
+	if _, err := pods.Get(ctx, "bad"); !errors.As(err, &de) || de.Key != "/pods/bad" || de.Revision != 4 ||
+		de.Err == nil {
 		t.Errorf("a value that does not decode: %v", err)
 	}
 	if s := pods.Stats(); s != (Stats{1, 1}) || strings.Count(logged.String(), "\n") != 1 {
@@ -394,7 +395,11 @@ func TestCacheAgainstModel(t *testing.T) {
 					f.reset(func() { delete(f.kvs, "/pods/"+gone); f.rev += 3 })
 					delete(want, gone)
 				default:
-					p := pod{Image: fmt.Sprint(rng.Int()), Node: fmt.Sprint(rng.Intn(3)), Tags: []string{fmt.Sprint(rng.Intn(3)), fmt.Sprint(rng.Intn(3))}}
+					p := pod{
+						Image: fmt.Sprint(rng.Int()),
+						Node:  fmt.Sprint(rng.Intn(3)),
+						Tags:  []string{fmt.Sprint(rng.Intn(3)), fmt.Sprint(rng.Intn(3))},
+					}
 					pods.Put(ctx, key, p)
 					want[key] = p
 				}

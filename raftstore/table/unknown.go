@@ -16,8 +16,8 @@ type unknownMember struct {
 	value  any
 }
 
-// keepUnknownMembers returns updated with the members that stored has and known lacks. known is stored, decoded and encoded
-// again. Comparing documents instead of reflecting on T also serves types that have their own JSON methods.
+// keepUnknownMembers returns updated with the members that stored has and known lacks. known is stored, decoded and
+// encoded again. Comparing documents instead of reflecting on T also serves types that have their own JSON methods.
 func (t *tableCore) keepUnknownMembers(stored, known, updated []byte) ([]byte, error) {
 	switch {
 	case bytes.Equal(known, updated):
@@ -119,8 +119,8 @@ func knownSpelling(known map[string]any, name string) (string, bool) {
 	return name, false
 }
 
-// pairElements returns for each element of after its index in before, or -1 if it is new. Elements pair up if they are equal,
-// or else have the same "name"; those without a name pair up in their order.
+// pairElements returns for each element of after its index in before, or -1 if it is new. Elements pair up if they are
+// equal, or else have the same "name"; those without a name pair up in their order.
 func pairElements(before, after []any) []int {
 	pairs, taken := slices.Repeat([]int{-1}, len(after)), make([]bool, len(before))
 	for i := range min(len(before), len(after)) { // first, as several elements may be equal

@@ -54,7 +54,8 @@ func TestUpdateKeepsUnknownMembers(t *testing.T) {
 	} {
 		rev := must[raftstore.Revision](t)(s.Put(ctx, "/t/k", []byte(c.stored)))
 		must[raftstore.Revision](t)(rows.Update(ctx, "k", func(v *oldSchema) error { c.change(v); return nil }))
-		if kv := must[raftstore.KV](t)(s.Get(ctx, "/t/k")); string(kv.Value) != c.want || (kv.Mod == rev) != (c.stored == c.want) {
+		kv := must[raftstore.KV](t)(s.Get(ctx, "/t/k"))
+		if string(kv.Value) != c.want || (kv.Mod == rev) != (c.stored == c.want) {
 			t.Errorf("%s became %s after %d writes, want %s", c.stored, kv.Value, kv.Mod-rev, c.want)
 		}
 	}

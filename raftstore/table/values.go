@@ -9,9 +9,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Go compiles the methods of Table[T] and Cache[T] again in each package that can reach the type, also through private fields.
-// So they only convert between T and any, and this file is all that depends on T. They are not inlined where that would
-// only copy a call or a closure. They range over no function: see DESIGN.md.
+// Go compiles the methods of Table[T] and Cache[T] again in each package that can reach the type, also through private
+// fields. So they only convert between T and any, and this file is all that depends on T. They are not inlined where
+// that would only copy a call or a closure. They range over no function: see DESIGN.md.
 
 // valueType is what a tableCore needs to know of its T and its Table. Each value is a *T.
 type valueType interface {
@@ -20,10 +20,12 @@ type valueType interface {
 	decode(b []byte) (any, error)
 	decodeForCache(b []byte) (any, error) // a *T or a function; see unpackValue
 	copy(v any) any
-	modify(v, f any) error                                                          // f is a func(*T) error
-	admit(tx *raftstore.Tx, key string, old, v any) error                           // old and v may be nil
-	yieldRow(yield any, row Row[any], err error) bool                               // yield is a func(Row[T], error) bool
-	yieldEvent(yield any, scratch *any, ev clusterparts.Event[any], err error) bool // yield is a func(Event[T], error) bool
+	modify(v, f any) error                                // f is a func(*T) error
+	admit(tx *raftstore.Tx, key string, old, v any) error // old and v may be nil
+	// yield is a func(Row[T], error) bool.
+	yieldRow(yield any, row Row[any], err error) bool
+	// yield is a func(Event[T], error) bool.
+	yieldEvent(yield any, scratch *any, ev clusterparts.Event[any], err error) bool
 }
 
 // settings describes a Table's exported fields, which its user sets after New.

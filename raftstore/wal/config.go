@@ -12,11 +12,11 @@ type Config struct {
 	Dir string
 	// FS is the file system that Dir is on. Default: OS().
 	FS FS
-	// SegmentBytes is the size of a segment: 64 KiB to 1 GiB, default 64 MiB. After Open, segments start at 1 MiB and double
-	// up to this size, so that a small log stays small. A batch that does not fit gets a larger segment.
+	// SegmentBytes is the size of a segment: 64 KiB to 1 GiB, default 64 MiB. After Open, segments start at 1 MiB and
+	// double up to this size, so that a small log stays small. A batch that does not fit gets a larger segment.
 	SegmentBytes int64
-	// CacheBytes limits the cache of recent records that Get uses: at most 1 GiB, default 16 MiB. A negative value disables
-	// it.
+	// CacheBytes limits the cache of recent records that Get uses: at most 1 GiB, default 16 MiB. A negative value
+	// disables it.
 	CacheBytes int64
 	// Logger gets warnings about torn writes found by Open and about failures to preallocate a segment. Default: none.
 	Logger *slog.Logger

@@ -35,7 +35,11 @@ func logImage(t testing.TB, clean bool) *image {
 	next := uint64(1)
 	for i := range 3 {
 		l := open(t, config(d))
-		for _, s := range []step{stableStep("term", fmt.Sprint(i)), appendStep(records(rng, next, 3, 60)...), appendStep(records(rng, next+3, 1, 60)...)} {
+		for _, s := range []step{
+			stableStep("term", fmt.Sprint(i)),
+			appendStep(records(rng, next, 3, 60)...),
+			appendStep(records(rng, next+3, 1, 60)...),
+		} {
 			if err := s.log(l); err != nil {
 				t.Fatal(err)
 			}
@@ -80,8 +84,8 @@ func (im *image) openWith(changed map[string][]byte) (*disk.Disk, *wal.Log, erro
 	return d, l, err
 }
 
-// TestFlippedBytes flips a bit in every meaningful byte (every fifth at a commit's scale). Open must report the position, or
-// return exactly the acknowledged records.
+// TestFlippedBytes flips a bit in every meaningful byte (every fifth at a commit's scale). Open must report the
+// position, or return exactly the acknowledged records.
 func TestFlippedBytes(t *testing.T) {
 	step := int64(max(1, 0.5/scale.Factor())) // all of them cost half a second
 	for _, clean := range []bool{true, false} {
@@ -96,8 +100,8 @@ func TestFlippedBytes(t *testing.T) {
 				if err == nil {
 					diff := diffWithModel(l, im.model)
 					closeLog(t, l)
-					// The header's checksum covers its minor version and reserved bytes. Only the mark or the seal follows
-					// the last batch.
+					// The header's checksum covers its minor version and reserved bytes. Only the mark or the seal
+					// follows the last batch.
 					if diff != "" || at < end {
 						t.Fatalf("segment %d, byte %d of %d: opened; %s", i, at, end, diff)
 					}
@@ -172,9 +176,9 @@ func TestFilesMissingSwappedStale(t *testing.T) {
 	}
 }
 
-// TestSectors drops, swaps and duplicates sectors, like a disk with misdirected or lost writes. Open must fail or return the
-// acknowledged records. The exception is the last sector of a log that was not closed: it holds the end of the last batch
-// and the only proof of its durability, so losing it discards that batch.
+// TestSectors drops, swaps and duplicates sectors, like a disk with misdirected or lost writes. Open must fail or
+// return the acknowledged records. The exception is the last sector of a log that was not closed: it holds the end of
+// the last batch and the only proof of its durability, so losing it discards that batch.
 func TestSectors(t *testing.T) {
 	for _, clean := range []bool{true, false} {
 		t.Run(fmt.Sprintf("closed=%v", clean), func(t *testing.T) { testSectors(t, clean) })
@@ -249,14 +253,16 @@ func testSectors(t *testing.T, clean bool) {
 				try(fmt.Sprintf("segment %d: sector %d in place of %d", n, j, i), end, map[string][]byte{name: stale})
 				if j > i {
 					copy(at(stale, j), at(good, i))
-					try(fmt.Sprintf("segment %d: sectors %d and %d swapped", n, i, j), end || n == 2 && j == used-1, map[string][]byte{name: stale})
+					try(fmt.Sprintf("segment %d: sectors %d and %d swapped", n, i, j), end || n == 2 && j == used-1,
+						map[string][]byte{name: stale})
 				}
 			}
 			for o, other := range im.names {
 				if src := im.files[other]; o != n && (i+1)*sector <= int64(len(src)) {
 					mixed := bytes.Clone(good)
 					copy(at(mixed, i), at(src, i))
-					try(fmt.Sprintf("segment %d: sector %d of segment %d", n, i, o), end, map[string][]byte{name: mixed})
+					try(fmt.Sprintf("segment %d: sector %d of segment %d", n, i, o), end,
+						map[string][]byte{name: mixed})
 				}
 			}
 		}
@@ -267,8 +273,8 @@ func testSectors(t *testing.T, clean bool) {
 	}
 }
 
-// TestTornOrCorrupt checks that an unreadable last batch is discarded, unless its mark or a later batch proves that it was
-// durable.
+// TestTornOrCorrupt checks that an unreadable last batch is discarded, unless its mark or a later batch proves that it
+// was durable.
 func TestTornOrCorrupt(t *testing.T) {
 	im := logImage(t, false)
 	name := im.names[2]
@@ -306,7 +312,11 @@ func TestCorruptionWhileOpen(t *testing.T) {
 	l := open(t, cfg)
 	defer closeLog(t, l)
 	marker := []byte("find me in the file")
-	if err := l.Append([]wal.Record{{Index: 5, Data: []byte("a")}, {Index: 6, Data: marker}, {Index: 7, Data: []byte("c")}}); err != nil {
+	if err := l.Append([]wal.Record{
+		{Index: 5, Data: []byte("a")},
+		{Index: 6, Data: marker},
+		{Index: 7, Data: []byte("c")},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	name := d.Names()[0]
@@ -331,8 +341,8 @@ func TestCorruptionWhileOpen(t *testing.T) {
 	}
 }
 
-// TestMarked checks that an idle log writes its mark, so that corruption is detected after a kill, and that a busy log does
-// not.
+// TestMarked checks that an idle log writes its mark, so that corruption is detected after a kill, and that a busy log
+// does not.
 func TestMarked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := disk.New()

@@ -33,7 +33,8 @@ func runSteps(d *disk.Disk, steps []step) (before, after *model, failed string, 
 		after = before.clone()
 		s.model(after)
 		if err := s.log(l); err != nil {
-			if again := l.SetStable("after", nil); !errors.Is(again, wal.ErrStorage) || again.Error() != l.Err().Error() {
+			again := l.SetStable("after", nil)
+			if !errors.Is(again, wal.ErrStorage) || again.Error() != l.Err().Error() {
 				return before, after, s.name, fmt.Errorf("the error is not sticky: %w, then %w", err, again)
 			}
 			if !errors.Is(err, wal.ErrStorage) {
@@ -85,7 +86,10 @@ func checkStillWritable(t *testing.T, d *disk.Disk, m *model, rng *rand.Rand) {
 		next = max(m.next, 1)
 	}
 	for _, s := range []step{
-		appendStep(records(rng, next, 3, 200)...), stableStep("term", "9"), backStep(next + 1), appendStep(records(rng, next+2, 9, 9000)...),
+		appendStep(records(rng, next, 3, 200)...),
+		stableStep("term", "9"),
+		backStep(next + 1),
+		appendStep(records(rng, next+2, 9, 9000)...),
 	} {
 		s.model(m)
 		if err := s.log(l); err != nil {
@@ -128,11 +132,12 @@ func describeCall(doing string, op *disk.Op) string {
 	return fmt.Sprint(doing, ": ", op.Kind, " ", name(op.Name))
 }
 
-// requiredCrashPoints must each see a power loss: batches, segment rotation, truncation at both ends, removal and recycling
-// of segments, and the writes of Open and Close.
+// requiredCrashPoints must each see a power loss: batches, segment rotation, truncation at both ends, removal and
+// recycling of segments, and the writes of Open and Close.
 var requiredCrashPoints = []string{
 	"append: writesync segment", `set stable "term": writesync segment`, "rest: write segment",
-	"append: writesync spare.tmp", "append: sync spare.tmp", "append: rename spare.tmp to segment", "append: syncdir log",
+	"append: writesync spare.tmp", "append: sync spare.tmp", "append: rename spare.tmp to segment",
+	"append: syncdir log",
 	"truncate back: writesync segment", "truncate front: writesync segment", "reset: writesync segment",
 	"truncate front: remove segment", "truncate front: rename segment to spare.tmp", "truncate front: syncdir log",
 	"reopen: writesync segment", "reopen: truncate segment", "close: writesync segment",
@@ -160,7 +165,8 @@ func TestPowerLostAtEveryCall(t *testing.T) {
 					t.Errorf("the script makes only %d calls", n-1)
 				}
 				for _, k := range requiredCrashPoints {
-					if met[k] == 0 && scale.ForRace(seeds, 1) > 1 { // a single seed may or may not find the spare segment ready
+					if met[k] == 0 && scale.ForRace(seeds, 1) > 1 {
+						// A single seed may or may not find the spare segment ready.
 						t.Errorf("the power was never lost in: %s; only in %v", k, met)
 					}
 				}
@@ -191,8 +197,9 @@ func TestPowerLostAtEveryCall(t *testing.T) {
 	}
 }
 
-// TestErrorAtEveryCall fails each system call once. The log must stop and retain its acknowledged writes. The state that the
-// next Open shows must survive a power loss, although a failed sync can leave data readable that is not durable.
+// TestErrorAtEveryCall fails each system call once. The log must stop and retain its acknowledged writes. The state
+// that the next Open shows must survive a power loss, although a failed sync can leave data readable that is not
+// durable.
 func TestErrorAtEveryCall(t *testing.T) {
 	modes := []disk.Fault{
 		{Err: syscall.EIO, Clean: true},
@@ -249,7 +256,8 @@ var torn = []struct {
 	cuts bool // a long enough partial write is reported
 }{
 	{"append", func(next uint64) step {
-		return appendStep(wal.Record{Index: next, Term: 7, Data: []byte("twelve bytes")}, wal.Record{Index: next + 1, Term: 7})
+		return appendStep(wal.Record{Index: next, Term: 7, Data: []byte("twelve bytes")},
+			wal.Record{Index: next + 1, Term: 7})
 	}, true},
 	{"stable", func(uint64) step { return stableStep("vote", "somebody") }, true},
 	{"front", func(next uint64) step { return frontStep(next - 1) }, true},
@@ -260,7 +268,8 @@ var torn = []struct {
 	}, false},
 }
 
-// TestTornAtEveryByte tears the last write of each kind at every byte (every fifth at a commit's scale). It must be atomic.
+// TestTornAtEveryByte tears the last write of each kind at every byte (every fifth at a commit's scale). It must be
+// atomic.
 func TestTornAtEveryByte(t *testing.T) {
 	each := int(max(1, 0.5/scale.Factor())) * scale.ForRace(1, 4) // all of them cost three seconds
 	for _, recycled := range []bool{false, true} {
@@ -290,8 +299,8 @@ func TestTornAtEveryByte(t *testing.T) {
 	}
 }
 
-// tearWrite fills a log and runs a step whose nth synced write is torn. It returns that write's size, or 0 if there is no
-// such write.
+// tearWrite fills a log and runs a step whose nth synced write is torn. It returns that write's size, or 0 if there is
+// no such write.
 func tearWrite(t *testing.T, last func(next uint64) step, recycled bool, nth int, cut int, reports bool) (size int) {
 	t.Helper()
 	rng := rand.New(rand.NewSource(1))
@@ -358,7 +367,8 @@ func tearWrite(t *testing.T, last func(next uint64) step, recycled bool, nth int
 	}
 	// The write starts with a 40-byte mark; a tear within it leaves no trace of a record.
 	cuts := l.Report().Cut
-	if want := cut > 44 && !recycled && reports; want && (len(cuts) != 1 || cuts[0].File != name || cuts[0].Offset != off || cuts[0].Bytes > int64(cut+40)) {
+	want := cut > 44 && !recycled && reports
+	if want && (len(cuts) != 1 || cuts[0].File != name || cuts[0].Offset != off || cuts[0].Bytes > int64(cut+40)) {
 		t.Fatalf("cut at byte %d of %d, reported %+v, want offset %d", cut, size, cuts, off)
 	}
 	if cut == 0 && len(cuts) != 0 {

@@ -17,8 +17,9 @@ var (
 	ErrTooLarge = errors.New("wal: batch too large")
 )
 
-// CorruptError reports that data which was once durable cannot be read. Open refuses such a log, and Get such a record. To
-// recover, remove the whole directory and let the node rejoin under a new identity. If there is no other copy, see [Salvage].
+// CorruptError reports that data which was once durable cannot be read. Open refuses such a log, and Get such a record.
+// To recover, remove the whole directory and let the node rejoin under a new identity. If there is no other copy, see
+// [Salvage].
 type CorruptError struct {
 	File   string // with its directory
 	Offset int64  // byte offset of the first damaged or missing part

@@ -77,7 +77,8 @@ func decodeSegmentHeader(b []byte, file string) (h segmentHeader, sum uint32, er
 		return h, 0, &CorruptError{File: file, Reason: "this is not a log segment"}
 	}
 	if m := le.Uint16(b[8:]); m != major { // before the checksum: another version may put it elsewhere
-		return h, 0, fmt.Errorf("%w: %s has version %d.%d, this program reads %d.x", ErrVersion, file, m, le.Uint16(b[10:]), major)
+		return h, 0, fmt.Errorf("%w: %s has version %d.%d, this program reads %d.x",
+			ErrVersion, file, m, le.Uint16(b[10:]), major)
 	}
 	sum = le.Uint32(b[60:])
 	if crc32.Checksum(b[:60], castagnoli) != sum {
@@ -142,8 +143,8 @@ func appendRawRecord(buf []byte, base int64, seed uint32, r *rawRecord) []byte {
 // hasRecordKind is a quick test of whether a record's header can begin at b.
 func hasRecordKind(b []byte) bool { return b[20] != 0 && b[22] == 0 && b[23] == 0 }
 
-// decodeRawRecord parses the record at the start of b and returns its size. ok is false unless it is a complete, valid record that
-// belongs to this segment at offset off. The bodies alias b.
+// decodeRawRecord parses the record at the start of b and returns its size. ok is false unless it is a complete, valid
+// record that belongs to this segment at offset off. The bodies alias b.
 func decodeRawRecord(b []byte, off int64, seed uint32) (r rawRecord, size int, ok bool) {
 	if len(b) < recordHeaderSize || le.Uint32(b[8:]) != uint32(off/8) || !hasRecordKind(b) {
 		return r, 0, false
@@ -158,8 +159,14 @@ func decodeRawRecord(b []byte, off int64, seed uint32) (r rawRecord, size int, o
 	}
 	body := b[recordHeaderSize : recordHeaderSize+n : recordHeaderSize+n]
 	return rawRecord{
-		sum: le.Uint32(b), prev: le.Uint32(b[4:]), kind: b[20], typ: b[21], index: le.Uint64(b[24:]), term: le.Uint64(b[32:]),
-		a: body[: n-ext : n-ext], b: body[n-ext:],
+		sum:   le.Uint32(b),
+		prev:  le.Uint32(b[4:]),
+		kind:  b[20],
+		typ:   b[21],
+		index: le.Uint64(b[24:]),
+		term:  le.Uint64(b[32:]),
+		a:     body[: n-ext : n-ext],
+		b:     body[n-ext:],
 	}, size, true
 }
 

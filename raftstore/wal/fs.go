@@ -8,9 +8,9 @@ import (
 // ErrLocked means that another Log, in any process, has the directory open.
 var ErrLocked = errors.New("wal: directory is in use")
 
-// FS is the file system interface that a log needs. [OS] is the real one; package raftstoretest/disk has one that fails and
-// crashes. Implementations must be safe for concurrent use. Names are filepath paths. The error for a missing file wraps
-// fs.ErrNotExist.
+// FS is the file system interface that a log needs. [OS] is the real one; package raftstoretest/disk has one that fails
+// and crashes. Implementations must be safe for concurrent use. Names are filepath paths. The error for a missing file
+// wraps fs.ErrNotExist.
 type FS interface {
 	// MkdirAll durably creates a directory and its parents. An existing directory is not an error.
 	MkdirAll(dir string) error
@@ -26,16 +26,16 @@ type FS interface {
 	Remove(name string) error
 	// SyncDir makes creations, renames and removals in dir durable.
 	SyncDir(dir string) error
-	// Lock takes an exclusive lock that lasts until Close or the end of the process. It never waits: if the lock is taken,
-	// the error wraps ErrLocked.
+	// Lock takes an exclusive lock that lasts until Close or the end of the process. It never waits: if the lock is
+	// taken, the error wraps ErrLocked.
 	Lock(name string) (Lock, error)
 }
 
 // Lock is a file lock, held until Close.
 type Lock interface {
 	io.Closer
-	// Check returns an error if the locked file was deleted, moved or replaced, so that another process could lock the same
-	// name.
+	// Check returns an error if the locked file was deleted, moved or replaced, so that another process could lock the
+	// same name.
 	Check() error
 }
 

@@ -46,8 +46,8 @@ func writeSync(fd int, p []byte, off int64) error {
 	return nil
 }
 
-// StartSync starts writeback of a range without waiting. It makes nothing durable, but spreads the I/O and shortens a later
-// Sync.
+// StartSync starts writeback of a range without waiting. It makes nothing durable, but spreads the I/O and shortens a
+// later Sync.
 func (f osFile) StartSync(off, n int64) error {
 	return os.NewSyscallError("sync_file_range", unix.SyncFileRange(int(f.Fd()), off, n, unix.SYNC_FILE_RANGE_WRITE))
 }

@@ -33,8 +33,8 @@ func (l osLock) Close() error {
 	return l.File.Close()
 }
 
-// removeFile frees a large file in pieces and pauses after each for as long as it took, because freeing and discarding blocks
-// stalls all syncs on the file system. It unlinks the file first, so that a partial file is never visible.
+// removeFile frees a large file in pieces and pauses after each for as long as it took, because freeing and discarding
+// blocks stalls all syncs on the file system. It unlinks the file first, so that a partial file is never visible.
 func removeFile(name string) error {
 	const piece, pieces = 4 << 20, 128
 	f, err := os.OpenFile(name, os.O_WRONLY, 0)

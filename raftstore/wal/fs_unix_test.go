@@ -30,7 +30,8 @@ func TestRemove(t *testing.T) {
 		if fi, err := open.Stat(); err != nil || fi.Size() > 4<<20 {
 			t.Errorf("%v, %v", fi.Size(), err)
 		}
-		if err := errors.Join(open.Close(), os.WriteFile(name, contents, 0o600), os.Link(name, other), OS().Remove(name)); err != nil {
+		err = errors.Join(open.Close(), os.WriteFile(name, contents, 0o600), os.Link(name, other), OS().Remove(name))
+		if err != nil {
 			t.Error(err)
 		}
 		if got, err := os.ReadFile(other); err != nil || !bytes.Equal(got, contents) {

@@ -10,13 +10,14 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
-// checkSalvage salvages a log of one segment, which must stay as it is. The records must be consecutive and the stranded ones
-// follow them in order.
+// checkSalvage salvages a log of one segment, which must stay as it is. The records must be consecutive and the
+// stranded ones follow them in order.
 func checkSalvage(t *testing.T, segment []byte, from uint64) {
 	d, path := disk.New(), wal.SegmentPath("data/log", 1)
 	d.WriteFile(path, bytes.Clone(segment))
 	s, err := wal.Salvage(config(d), from)
-	if after, _ := d.ReadFile(path); err != nil && !errors.Is(err, wal.ErrVersion) || !bytes.Equal(after, segment) || d.OpenFiles() != 0 {
+	after, _ := d.ReadFile(path)
+	if err != nil && !errors.Is(err, wal.ErrVersion) || !bytes.Equal(after, segment) || d.OpenFiles() != 0 {
 		t.Fatalf("Salvage failed, changed the segment or left files open (%d): %v", d.OpenFiles(), err)
 	}
 	previous := from - 1
@@ -80,7 +81,14 @@ func FuzzReplaySound(f *testing.F) {
 		head := wal.Rec{Kind: wal.KindHead, A: make([]byte, 8)}
 		batches := [][]wal.Rec{{head}}
 		for ; len(b) >= 6; b = b[6:] {
-			r := wal.Rec{Kind: b[0], Type: b[1], Index: uint64(b[2]), Term: uint64(b[3]), A: make([]byte, b[4]&0x3f), B: make([]byte, b[5]&0x3f)}
+			r := wal.Rec{
+				Kind:  b[0],
+				Type:  b[1],
+				Index: uint64(b[2]),
+				Term:  uint64(b[3]),
+				A:     make([]byte, b[4]&0x3f),
+				B:     make([]byte, b[5]&0x3f),
+			}
 			if b[4]&0x40 != 0 {
 				r.Index = binary.LittleEndian.Uint64([]byte{b[2], b[3], b[2], b[3], 0xff, 0xff, 0xff, 0xff})
 			}

@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Record is one entry of the log. Append retains Data and Extensions and Get returns the same slices, so callers must not
-// modify them.
+// Record is one entry of the log. Append retains Data and Extensions and Get returns the same slices, so callers must
+// not modify them.
 type Record struct {
 	Index      uint64 // 1 to 1<<64 - 2, without gaps
 	Term       uint64
@@ -62,16 +62,17 @@ type Log struct {
 	id     uint64
 	report Report
 
-	// writer is a lock: receiving its token acquires it. It guards the fields below and is held across I/O, so readers never
-	// take it.
+	// writer is a lock: receiving its token acquires it. It guards the fields below and is held across I/O, so readers
+	// never take it.
 	writer          chan struct{}
 	end             int64  // of the last batch in the active segment
 	sum             uint32 // of its last record
 	marked          int64  // value of end when the last mark was written
 	buf             []byte
-	nextSegmentSize int64      // the size of the next segment
-	spareReady      chan int64 // delivers the spare segment's size when it is ready, or 0 on failure; nil if none is being prepared
-	recycled        bool       // the spare is an old segment, not zeros
+	nextSegmentSize int64 // the size of the next segment
+	// Delivers the spare segment's size when it is ready, or 0 on failure; nil if none is being prepared.
+	spareReady chan int64
+	recycled   bool // the spare is an old segment, not zeros
 
 	remover chan struct{} // a lock like writer, for removing segments; acquired before writer
 	wrote   chan struct{} // a batch was written
@@ -89,9 +90,9 @@ type Log struct {
 	stats  Stats
 }
 
-// Open opens or creates the log in cfg.Dir. Errors: ErrLocked if the directory is in use, a *CorruptError if it is damaged,
-// ErrVersion if its format is unknown, and joined *clusterparts.FieldErrors for an invalid Config. On error nothing stays
-// open.
+// Open opens or creates the log in cfg.Dir. Errors: ErrLocked if the directory is in use, a *CorruptError if it is
+// damaged, ErrVersion if its format is unknown, and joined *clusterparts.FieldErrors for an invalid Config. On error
+// nothing stays open.
 func Open(cfg Config) (*Log, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
@@ -184,8 +185,8 @@ func (l *Log) RecordType(index uint64) (typ uint8, ok bool) {
 	return l.locs[index-l.first].typ, true
 }
 
-// locateRecord returns the cached record, or else its segment and location. In that case the caller must call readers.Done on the
-// segment.
+// locateRecord returns the cached record, or else its segment and location. In that case the caller must call
+// readers.Done on the segment.
 func (l *Log) locateRecord(index uint64) (*segment, location, Record, error) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -193,7 +194,8 @@ func (l *Log) locateRecord(index uint64) (*segment, location, Record, error) {
 		return nil, location{}, Record{}, l.fault
 	}
 	if l.last == 0 || index < l.first || index > l.last {
-		return nil, location{}, Record{}, fmt.Errorf("%w: index %d, the log holds %d to %d", ErrNotFound, index, l.first, l.last)
+		return nil, location{}, Record{}, fmt.Errorf("%w: index %d, the log holds %d to %d",
+			ErrNotFound, index, l.first, l.last)
 	}
 	if back := l.last - index; back < uint64(len(l.cache)) {
 		l.hits.Add(1)
@@ -206,9 +208,9 @@ func (l *Log) locateRecord(index uint64) (*segment, location, Record, error) {
 	return g, at, Record{}, nil
 }
 
-// Append adds consecutive records after Last. An empty log accepts any first index, unless Reset has set one. When Append
-// returns nil, the records are durable. After ErrStorage the next Open finds either all or none of them; after any other
-// error nothing was written.
+// Append adds consecutive records after Last. An empty log accepts any first index, unless Reset has set one. When
+// Append returns nil, the records are durable. After ErrStorage the next Open finds either all or none of them; after
+// any other error nothing was written.
 func (l *Log) Append(records []Record) error {
 	if len(records) == 0 {
 		return nil
@@ -216,7 +218,8 @@ func (l *Log) Append(records []Record) error {
 	size := int64(0)
 	for i := range records {
 		if records[i].Index != records[0].Index+uint64(i) || badIndex(records[i].Index) {
-			return fmt.Errorf("wal: append: index %d at position %d of a batch that begins with %d", records[i].Index, i, records[0].Index)
+			return fmt.Errorf("wal: append: index %d at position %d of a batch that begins with %d",
+				records[i].Index, i, records[0].Index)
 		}
 		size += records[i].encodedSize() + 8
 	}
@@ -235,8 +238,20 @@ func (l *Log) Append(records []Record) error {
 		for i := range records {
 			r := &records[i]
 			off := b.base + int64(len(b.buf))
-			b.addRecord(rawRecord{kind: kindEntry, typ: r.Type, index: r.Index, term: r.Term, a: r.Data, b: r.Extensions})
-			locs[i] = location{seq: l.activeSegment().seq, off: off, size: uint32(b.base + int64(len(b.buf)) - off), typ: r.Type}
+			b.addRecord(rawRecord{
+				kind:  kindEntry,
+				typ:   r.Type,
+				index: r.Index,
+				term:  r.Term,
+				a:     r.Data,
+				b:     r.Extensions,
+			})
+			locs[i] = location{
+				seq:  l.activeSegment().seq,
+				off:  off,
+				size: uint32(b.base + int64(len(b.buf)) - off),
+				typ:  r.Type,
+			}
 		}
 	}, func() {
 		l.appendLocations(records[0].Index, locs...)
@@ -262,18 +277,24 @@ func (l *Log) SetStable(key string, value []byte) error {
 
 // TruncateFront removes the records before first. The disk space of whole segments is freed or used again.
 func (l *Log) TruncateFront(first uint64) error {
-	return l.writeTruncation("truncate front", rawRecord{kind: kindFront, index: first}, func() bool { return l.last != 0 && first > l.first })
+	return l.writeTruncation("truncate front", rawRecord{kind: kindFront, index: first}, func() bool {
+		return l.last != 0 && first > l.first
+	})
 }
 
 // TruncateBack removes the records after last.
 func (l *Log) TruncateBack(last uint64) error {
-	return l.writeTruncation("truncate back", rawRecord{kind: kindBack, index: last}, func() bool { return l.last != 0 && last < l.last })
+	return l.writeTruncation("truncate back", rawRecord{kind: kindBack, index: last}, func() bool {
+		return l.last != 0 && last < l.last
+	})
 }
 
 // Reset removes all records. The next one appended must have index next, or may have any if next is 0: after a
 // snapshot was installed the log has a hole.
 func (l *Log) Reset(next uint64) error {
-	return l.writeTruncation("reset", rawRecord{kind: kindReset, index: next}, func() bool { return l.last != 0 || l.next != next })
+	return l.writeTruncation("reset", rawRecord{kind: kindReset, index: next}, func() bool {
+		return l.last != 0 || l.next != next
+	})
 }
 
 func (l *Log) writeTruncation(doing string, r rawRecord, changes func() bool) error {
@@ -370,8 +391,8 @@ func (l *Log) failPermanently(doing string, err error) error {
 	return l.fault
 }
 
-// Close waits for a write in progress and closes all files. Acknowledged writes are durable without it. Closing again does
-// nothing.
+// Close waits for a write in progress and closes all files. Acknowledged writes are durable without it. Closing again
+// does nothing.
 func (l *Log) Close() error {
 	<-l.remover
 	defer func() { l.remover <- struct{}{} }()

@@ -123,7 +123,14 @@ func TestRefusesAndCloses(t *testing.T) {
 	ok(l.Close())
 	ok(l.Close())
 	<-l.Done()
-	for _, err := range []error{l.Err(), l.Append([]wal.Record{{Index: 11}}), l.SetStable("k", nil), l.TruncateFront(11), l.TruncateBack(1), l.Reset(0)} {
+	for _, err := range []error{
+		l.Err(),
+		l.Append([]wal.Record{{Index: 11}}),
+		l.SetStable("k", nil),
+		l.TruncateFront(11),
+		l.TruncateBack(1),
+		l.Reset(0),
+	} {
 		if !errors.Is(err, clusterparts.ErrClosed) {
 			t.Error(err)
 		}
@@ -162,7 +169,14 @@ func TestCache(t *testing.T) {
 	if st.CacheHits != uint64(st.CachedRecords) || st.CacheHits+st.DiskReads != 150 {
 		t.Errorf("%+v", st)
 	}
-	for _, s := range []step{backStep(148), frontStep(147), backStep(147), appendStep(records(rng, 148, 1, 10)...), frontStep(200), appendStep(records(rng, 7, 2, 10)...)} {
+	for _, s := range []step{
+		backStep(148),
+		frontStep(147),
+		backStep(147),
+		appendStep(records(rng, 148, 1, 10)...),
+		frontStep(200),
+		appendStep(records(rng, 7, 2, 10)...),
+	} {
 		if err := s.log(l); err != nil {
 			t.Fatal(err)
 		}
@@ -302,7 +316,8 @@ func TestModel(t *testing.T) {
 						next = rapid.Uint64Range(1, 1000).Draw(t, "first")
 					}
 				}
-				do(appendStep(records(rng, next, rapid.IntRange(1, 6).Draw(t, "n"), rapid.SampledFrom([]int{0, 20, 4000, 30000}).Draw(t, "size"))...))
+				do(appendStep(records(rng, next, rapid.IntRange(1, 6).Draw(t, "n"),
+					rapid.SampledFrom([]int{0, 20, 4000, 30000}).Draw(t, "size"))...))
 			},
 			"stable": func(t *rapid.T) {
 				do(stableStep(rapid.StringN(0, 3, -1).Draw(t, "key"), rapid.String().Draw(t, "value")))
@@ -335,9 +350,18 @@ func TestModel(t *testing.T) {
 // golden is a segment with a record of every kind.
 func golden() []byte {
 	return wal.BuildSegment(
-		[]wal.Rec{{Kind: wal.KindHead, A: make([]byte, 8)}, {Kind: wal.KindStable, A: []byte("CurrentTerm"), B: []byte{7, 0, 0, 0, 0, 0, 0, 0}}},
-		[]wal.Rec{{Kind: wal.KindEntry, Type: 1, Index: 10, Term: 3, A: []byte("ten")}, {Kind: wal.KindEntry, Index: 11, Term: 3, A: []byte("eleven"), B: []byte("ext")}},
-		[]wal.Rec{{Kind: wal.KindEntry, Index: 12, Term: 4}, {Kind: wal.KindEntry, Index: 13, Term: 4, A: []byte("gone")}},
+		[]wal.Rec{
+			{Kind: wal.KindHead, A: make([]byte, 8)},
+			{Kind: wal.KindStable, A: []byte("CurrentTerm"), B: []byte{7, 0, 0, 0, 0, 0, 0, 0}},
+		},
+		[]wal.Rec{
+			{Kind: wal.KindEntry, Type: 1, Index: 10, Term: 3, A: []byte("ten")},
+			{Kind: wal.KindEntry, Index: 11, Term: 3, A: []byte("eleven"), B: []byte("ext")},
+		},
+		[]wal.Rec{
+			{Kind: wal.KindEntry, Index: 12, Term: 4},
+			{Kind: wal.KindEntry, Index: 13, Term: 4, A: []byte("gone")},
+		},
 		[]wal.Rec{{Kind: wal.KindBack, Index: 12}},
 		[]wal.Rec{{Kind: wal.KindFront, Index: 11}, {Kind: wal.KindSkip | 5, A: []byte("from the future")}},
 		[]wal.Rec{{Kind: wal.KindStable, A: []byte("vote"), B: []byte("b")}},
@@ -361,8 +385,14 @@ func TestGolden(t *testing.T) {
 	}
 	d := disk.New()
 	d.WriteFile(wal.SegmentPath("data/log", 1), want)
-	reopen(t, d, &model{first: 11, stable: map[string]string{"CurrentTerm": "\x07\x00\x00\x00\x00\x00\x00\x00", "vote": "b"},
-		recs: []wal.Record{{Index: 11, Term: 3, Data: []byte("eleven"), Extensions: []byte("ext")}, {Index: 12, Term: 4}}})
+	reopen(t, d, &model{
+		first:  11,
+		stable: map[string]string{"CurrentTerm": "\x07\x00\x00\x00\x00\x00\x00\x00", "vote": "b"},
+		recs: []wal.Record{
+			{Index: 11, Term: 3, Data: []byte("eleven"), Extensions: []byte("ext")},
+			{Index: 12, Term: 4},
+		},
+	})
 }
 
 func TestUnknownVersion(t *testing.T) {

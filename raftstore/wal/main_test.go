@@ -159,7 +159,12 @@ func data(rng *rand.Rand, n int) []byte {
 func records(rng *rand.Rand, from uint64, n, size int) []wal.Record {
 	recs := make([]wal.Record, n)
 	for i := range recs {
-		recs[i] = wal.Record{Index: from + uint64(i), Term: 1 + from/10, Type: uint8(rng.Intn(8)), Data: data(rng, rng.Intn(size+1))}
+		recs[i] = wal.Record{
+			Index: from + uint64(i),
+			Term:  1 + from/10,
+			Type:  uint8(rng.Intn(8)),
+			Data:  data(rng, rng.Intn(size+1)),
+		}
 		if rng.Intn(3) == 0 {
 			recs[i].Extensions = data(rng, 1+rng.Intn(20))
 		}

@@ -2,14 +2,14 @@ package wal
 
 import "time"
 
-// encodeMark encodes the record that follows the last batch. It need not be synced: if it is readable, the batch was durable, so
-// an unreadable batch before it is corruption and not a torn write.
+// encodeMark encodes the record that follows the last batch. It need not be synced: if it is readable, the batch was
+// durable, so an unreadable batch before it is corruption and not a torn write.
 func (l *Log) encodeMark() []byte {
 	return appendRawRecord(nil, l.end, l.activeSegment().seed, &rawRecord{kind: kindMark, prev: l.sum})
 }
 
-// markAfter is how long the log must be idle before the mark is written. Between consecutive batches a mark is redundant,
-// and slows a small batch by a tenth because the next sync finds the page dirty again.
+// markAfter is how long the log must be idle before the mark is written. Between consecutive batches a mark is
+// redundant, and slows a small batch by a tenth because the next sync finds the page dirty again.
 const markAfter = 10 * time.Millisecond
 
 // runMarkLoop writes the mark whenever the log becomes idle.
@@ -58,8 +58,8 @@ func (l *Log) writeMark() error {
 	return nil
 }
 
-// encodeClosingMarks encodes what Close writes: the mark, and a second one on another page that records where the last batch ends.
-// The loss of one sector then cannot look like a torn write.
+// encodeClosingMarks encodes what Close writes: the mark, and a second one on another page that records where the last
+// batch ends. The loss of one sector then cannot look like a torn write.
 func (l *Log) encodeClosingMarks() []byte {
 	b := l.encodeMark()
 	far := (l.end + recordHeaderSize + pageSize - 1) / pageSize * pageSize
@@ -67,7 +67,11 @@ func (l *Log) encodeClosingMarks() []byte {
 		return b
 	}
 	b = append(b, make([]byte, far-l.end-int64(len(b)))...)
-	return appendRawRecord(b, l.end, l.activeSegment().seed, &rawRecord{kind: kindMark, prev: l.sum, index: uint64(l.end)})
+	return appendRawRecord(b, l.end, l.activeSegment().seed, &rawRecord{
+		kind:  kindMark,
+		prev:  l.sum,
+		index: uint64(l.end),
+	})
 }
 
 // pageSize is the most that a disk is assumed to lose at once.

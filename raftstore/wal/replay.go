@@ -172,8 +172,8 @@ func (l *Log) replaySegments(seqs []uint64) (last *segment, err error) {
 		if err := l.checkTail(g, &h, buf); err != nil {
 			return nil, err
 		}
-		// After a process crash or a failed sync, the last batch may be only in the page cache. Earlier batches were synced
-		// before it was written.
+		// After a process crash or a failed sync, the last batch may be only in the page cache. Earlier batches were
+		// synced before it was written.
 		if err := g.file.WriteSync(buf[begin:l.end], begin); err != nil {
 			return nil, err
 		}
@@ -182,7 +182,10 @@ func (l *Log) replaySegments(seqs []uint64) (last *segment, err error) {
 	}
 	if last != nil && l.last != 0 && uint64(len(l.locs)) != l.last-l.first+1 {
 		missing := filepath.Join(l.cfg.Dir, segmentName(seqs[0]-1))
-		return nil, &CorruptError{File: missing, Reason: fmt.Sprintf("the segment is missing; it held records from %d on", l.first)}
+		return nil, &CorruptError{
+			File:   missing,
+			Reason: fmt.Sprintf("the segment is missing; it held records from %d on", l.first),
+		}
 	}
 	return last, nil
 }
@@ -206,8 +209,8 @@ func readSegmentFile(f File, buf []byte) ([]byte, error) {
 	return buf, err
 }
 
-// replaySegment applies a segment's batches up to the first incomplete or invalid one. It leaves l.end and l.sum at the end
-// of the last good batch and returns that batch's offset.
+// replaySegment applies a segment's batches up to the first incomplete or invalid one. It leaves l.end and l.sum at the
+// end of the last good batch and returns that batch's offset.
 func (l *Log) replaySegment(g *segment, b []byte, sum uint32, oldest bool) (begin int64, err error) {
 	l.end, l.sum = segmentHeaderSize, sum
 	for n := 0; ; n++ {
@@ -239,7 +242,9 @@ type locatedRecord struct {
 }
 
 // readBatch reads the batch at off. end is 0 if it is incomplete or invalid.
-func readBatch(g *segment, b []byte, off int64, sum uint32, marked bool) (end int64, _ uint32, recs []locatedRecord, err error) {
+func readBatch(
+	g *segment, b []byte, off int64, sum uint32, marked bool,
+) (end int64, _ uint32, recs []locatedRecord, err error) {
 	next := func() (p locatedRecord, ok bool) {
 		r, size, ok := decodeRawRecord(b[off:], off, g.seed)
 		if !ok || r.prev != sum {
@@ -264,7 +269,8 @@ func readBatch(g *segment, b []byte, off int64, sum uint32, marked bool) (end in
 			recs = append(recs, p)
 			continue
 		}
-		if len(p.a) != 16 || le.Uint64(p.a) != uint64(start) || le.Uint64(p.a[8:]) != uint64(len(recs)) || len(recs) == 0 {
+		if len(p.a) != 16 || le.Uint64(p.a) != uint64(start) || le.Uint64(p.a[8:]) != uint64(len(recs)) ||
+			len(recs) == 0 {
 			return 0, 0, nil, g.corruptAt(p.off, "the commit record does not match its batch")
 		}
 		return off, sum, recs, nil
@@ -292,7 +298,8 @@ func (l *Log) replayBatch(g *segment, recs []locatedRecord, oldest bool) error {
 			if next := le.Uint64(r.a); oldest {
 				l.first, l.last, l.next = r.index, r.term, next
 			} else if l.first != r.index || l.last != r.term || l.next != next {
-				return g.corruptAt(r.off, "records %d to %d here, %d to %d in the segments before it", r.index, r.term, l.first, l.last)
+				return g.corruptAt(r.off, "records %d to %d here, %d to %d in the segments before it",
+					r.index, r.term, l.first, l.last)
 			}
 		default:
 			if r.kind&kindSkip == 0 {
@@ -324,7 +331,10 @@ func (l *Log) checkTail(g *segment, h *segmentHeader, b []byte) error {
 			clear(b[off : off+int64(size)])
 		case r.kind == kindSeal:
 			next := filepath.Join(l.cfg.Dir, segmentName(r.index))
-			return &CorruptError{File: next, Reason: fmt.Sprintf("the segment is missing; %s says that it follows", g.name)}
+			return &CorruptError{
+				File:   next,
+				Reason: fmt.Sprintf("the segment is missing; %s says that it follows", g.name),
+			}
 		case r.kind == kindMark && off > l.end,
 			r.kind == kindCommit && len(r.a) == 16 && le.Uint64(r.a) > uint64(l.end)+recordHeaderSize:
 			return g.corruptAt(l.end, "unreadable, though the record at offset %d shows that it was durable", off)

@@ -14,10 +14,11 @@ type Salvaged struct {
 	Last     uint64   // the highest index of which there is evidence; damage at the log's end can hide higher ones
 }
 
-// Salvage reads into memory the records from index from on of a log that [Open] refuses with a [CorruptError]. It changes no
-// segment. Damage before from costs nothing, nor does damage between two consecutive records of one Term. Records may
-// include part of an unacknowledged batch. A Raft node must not go on voting with the result, as it may lack what the node
-// has acknowledged. Errors: ErrLocked, ErrVersion, those of the file system, and those of Open for the Config.
+// Salvage reads into memory the records from index from on of a log that [Open] refuses with a [CorruptError]. It
+// changes no segment. Damage before from costs nothing, nor does damage between two consecutive records of one Term.
+// Records may include part of an unacknowledged batch. A Raft node must not go on voting with the result, as it may
+// lack what the node has acknowledged. Errors: ErrLocked, ErrVersion, those of the file system, and those of Open for
+// the Config.
 func Salvage(cfg Config, from uint64) (Salvaged, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return Salvaged{}, err

@@ -45,7 +45,8 @@ func TestSalvage(t *testing.T) {
 		clear(b[bytes.Index(b, []byte(c.first)) : bytes.Index(b, []byte(c.last))+1])
 		d.WriteFile(wal.SegmentPath(cfg.Dir, 1), b)
 		s, err := wal.Salvage(cfg, c.from)
-		if got := names(s.Records) + " " + names(s.Stranded); err != nil || got != c.want || s.Last != 5 || d.OpenFiles() != 0 {
+		got := names(s.Records) + " " + names(s.Stranded)
+		if err != nil || got != c.want || s.Last != 5 || d.OpenFiles() != 0 {
 			t.Errorf("%s: %q up to %d, %v; want %q", c.name, got, s.Last, err, c.want)
 		}
 	}

@@ -30,8 +30,8 @@ func (l *Log) activeSegment() *segment { return l.segs[len(l.segs)-1] }
 // segmentBySeq finds a segment by its number; mu is held.
 func (s *state) segmentBySeq(seq uint64) *segment { return s.segs[seq-s.segs[0].seq] }
 
-// commitBatch durably writes one batch and then calls done, with mu held, to update the state. size is the most that fill adds.
-// The caller holds the writer's token.
+// commitBatch durably writes one batch and then calls done, with mu held, to update the state. size is the most that
+// fill adds. The caller holds the writer's token.
 func (l *Log) commitBatch(doing string, size int64, fill func(*batch), done func()) error {
 	if !l.fitsActiveSegment(size) {
 		if err := l.rotateSegment(size); err != nil {
@@ -40,7 +40,8 @@ func (l *Log) commitBatch(doing string, size int64, fill func(*batch), done func
 	}
 	g := l.activeSegment()
 	b := batch{buf: l.buf[:0], base: l.end, seed: g.seed, sum: l.sum}
-	b.addRecord(rawRecord{kind: kindMark}) // identical to a mark that is already there, so a torn write cannot damage it
+	// Identical to a mark that is already there, so a torn write cannot damage it.
+	b.addRecord(rawRecord{kind: kindMark})
 	b.begin()
 	fill(&b)
 	b.addCommitRecord()
@@ -77,14 +78,26 @@ func (l *Log) segmentSizeFor(size int64) int64 {
 	return max(l.nextSegmentSize, int64(alignTo8(int(size)))+segmentHeaderSize+8*recordHeaderSize)
 }
 
-// rotateSegment starts a new segment with room for size bytes. The order makes a crash harmless at any point: first the contents
-// become durable, then the name, and only then the seal in the old segment.
+// rotateSegment starts a new segment with room for size bytes. The order makes a crash harmless at any point: first the
+// contents become durable, then the name, and only then the seal in the old segment.
 func (l *Log) rotateSegment(size int64) error {
 	var prev segmentHeader
 	if len(l.segs) > 0 {
-		prev = segmentHeader{seq: l.activeSegment().seq, prevID: l.activeSegment().id, prevEnd: uint32(l.end / 8), prevSum: l.sum}
+		prev = segmentHeader{
+			seq:     l.activeSegment().seq,
+			prevID:  l.activeSegment().id,
+			prevEnd: uint32(l.end / 8),
+			prevSum: l.sum,
+		}
 	}
-	h := segmentHeader{log: l.id, seq: prev.seq + 1, id: l.cfg.ids(), prevID: prev.prevID, prevEnd: prev.prevEnd, prevSum: prev.prevSum}
+	h := segmentHeader{
+		log:     l.id,
+		seq:     prev.seq + 1,
+		id:      l.cfg.ids(),
+		prevID:  prev.prevID,
+		prevEnd: prev.prevEnd,
+		prevSum: prev.prevSum,
+	}
 	g := &segment{seq: h.seq, id: h.id, seed: checksumSeed(h.id), name: filepath.Join(l.cfg.Dir, segmentName(h.seq))}
 
 	batchSize := size
@@ -93,7 +106,8 @@ func (l *Log) rotateSegment(size int64) error {
 	if have := l.waitForSpare(); have < size {
 		h.recycled = false
 		err := makeSpare(l.fs, l.cfg.Dir, size, l.closing)
-		if (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)) && l.nextSegmentSize > firstSegmentSize { // a small one may still fit
+		if (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)) && l.nextSegmentSize > firstSegmentSize {
+			// A small one may still fit.
 			l.nextSegmentSize = firstSegmentSize
 			size = l.segmentSizeFor(batchSize)
 			err = makeSpare(l.fs, l.cfg.Dir, size, l.closing)

@@ -10,9 +10,10 @@ import (
 
 const firstSegmentSize = 1 << 20
 
-// Reserve allocates the disk space for one Append of so many records, whose Data and Extensions have so many bytes in all.
-// Unlike a failed Append, a failed Reserve leaves the log usable, so a caller can wait out a full disk. A copy-on-write file
-// system may refuse the Append all the same. Errors: ErrTooLarge, that of [Log.Err], and those of the file system.
+// Reserve allocates the disk space for one Append of so many records, whose Data and Extensions have so many bytes in
+// all. Unlike a failed Append, a failed Reserve leaves the log usable, so a caller can wait out a full disk. A
+// copy-on-write file system may refuse the Append all the same. Errors: ErrTooLarge, that of [Log.Err], and those of
+// the file system.
 func (l *Log) Reserve(records int, bytes int64) error {
 	size := min(max(bytes, 0), maxBatch+1) + int64(min(max(records, 0), maxBatch))*(recordHeaderSize+8)
 	if size > maxBatch {
@@ -58,8 +59,8 @@ func (l *Log) waitForSpare() (size int64) {
 	return size
 }
 
-// prepareSpare preallocates the next segment in the background, so that the writer need not wait for it and a full disk is
-// noticed early.
+// prepareSpare preallocates the next segment in the background, so that the writer need not wait for it and a full disk
+// is noticed early.
 func (l *Log) prepareSpare() {
 	size := l.nextSegmentSize
 	pending := make(chan int64, 1)
@@ -87,8 +88,8 @@ const sparePiece = 512 << 10
 var zeros [256 << 10]byte
 
 // makeSpare creates a file of zeros. Writes into it change no metadata, which makes a sync 20 to 50 % faster; the first
-// write into space that is only reserved would. Each piece is synced separately, so that the log's writes never wait for the
-// whole file.
+// write into space that is only reserved would. Each piece is synced separately, so that the log's writes never wait
+// for the whole file.
 func makeSpare(fs FS, dir string, size int64, closing <-chan struct{}) error {
 	f, err := fs.Create(filepath.Join(dir, spareName))
 	if err != nil {
@@ -121,8 +122,8 @@ func makeSpare(fs FS, dir string, size int64, closing <-chan struct{}) error {
 	return errors.Join(err, f.Close())
 }
 
-// pickRecycledSegment chooses a segment to become the spare, if none is being prepared. rotateSegment then waits until the caller sends on
-// ready.
+// pickRecycledSegment chooses a segment to become the spare, if none is being prepared. rotateSegment then waits until
+// the caller sends on ready.
 func (l *Log) pickRecycledSegment(dead []*segment) (recycled *segment, ready chan<- int64, err error) {
 	if err := l.acquireWriter(); err != nil {
 		return nil, nil, err

@@ -21,8 +21,8 @@ type binding struct {
 	volumes []scheduler.VolumeChoice
 }
 
-// planBatch plans a batch from the queue and commits it to the State. more means that further pods may be ready. The caller
-// holds mu.
+// planBatch plans a batch from the queue and commits it to the State. more means that further pods may be ready. The
+// caller holds mu.
 func (l *loop) planBatch(now time.Time) (binds []binding, more bool, err error) {
 	var batch []scheduler.PodRef
 	for len(batch) < l.cfg.Batch-l.calls {
@@ -136,8 +136,8 @@ func (l *loop) markProvided(claim string) {
 	delete(l.unprovided, claim)
 }
 
-// expireAssumptions drops and returns the placements that were not confirmed in time. Their pods revert to the last observed
-// value. The caller holds mu.
+// expireAssumptions drops and returns the placements that were not confirmed in time. Their pods revert to the last
+// observed value. The caller holds mu.
 func (l *loop) expireAssumptions(now time.Time) (expired []scheduler.Placement) {
 	defer func() { l.queue.Event(l.state.Changed()) }()
 	if l.nextExpiry.IsZero() || now.Before(l.nextExpiry) {

@@ -158,7 +158,12 @@ func TestGangWithFailedBind(t *testing.T) {
 		}
 		gangs.Put("d/a", scheduler.Gang{Namespace: "d", Name: "a", Min: 2}, 0)
 		for i := range 2 {
-			p := scheduler.Pod{Namespace: "d", Name: fmt.Sprint("a", i), Gang: "a", Requests: scheduler.Resources{"cpu": 1}}
+			p := scheduler.Pod{
+				Namespace: "d",
+				Name:      fmt.Sprint("a", i),
+				Gang:      "a",
+				Requests:  scheduler.Resources{"cpu": 1},
+			}
 			c.pods.Put(p.Key(), p, 0)
 		}
 		gangs.Sync(0)
@@ -196,7 +201,12 @@ func TestProvide(t *testing.T) {
 		claims.Sync(0)
 		c.putNode("n1", 2)
 		for _, name := range []string{"a", "b"} {
-			p := scheduler.Pod{Namespace: "d", Name: name, Claims: []string{"x"}, Requests: scheduler.Resources{"cpu": 1}}
+			p := scheduler.Pod{
+				Namespace: "d",
+				Name:      name,
+				Claims:    []string{"x"},
+				Requests:  scheduler.Resources{"cpu": 1},
+			}
 			c.pods.Put(p.Key(), p, 0)
 		}
 		c.markSynced()

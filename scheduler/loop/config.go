@@ -16,8 +16,8 @@ type Config struct {
 	Scheduler scheduler.Config
 	Queue     scheduler.QueueConfig
 
-	// State lets the caller use Stats (which counts rejected values) and Explain while the loop runs. It must be new, and
-	// only this loop may change it. If it is set, Scheduler is not used. Default: a new State made from Scheduler.
+	// State lets the caller use Stats (which counts rejected values) and Explain while the loop runs. It must be new,
+	// and only this loop may change it. If it is set, Scheduler is not used. Default: a new State made from Scheduler.
 	State *scheduler.State
 
 	// SchedulerNames are the values of Pod.Profile (schedulerName) that this loop binds; an empty one stands for
@@ -40,26 +40,26 @@ type Config struct {
 	Claims         clusterparts.Watch[scheduler.Claim]
 	StorageClasses clusterparts.Watch[scheduler.StorageClass]
 
-	// Provide binds claims to the chosen volumes, or provisions them, before Bind is called for the pod. A claim is passed
-	// with each pod that uses it, possibly concurrently, until one call has succeeded. An error requeues the pod. Required
-	// with StorageClasses.
+	// Provide binds claims to the chosen volumes, or provisions them, before Bind is called for the pod. A claim is
+	// passed with each pod that uses it, possibly concurrently, until one call has succeeded. An error requeues the
+	// pod. Required with StorageClasses.
 	Provide func(context.Context, []scheduler.VolumeChoice) error
 
-	// Preempt lets unschedulable pods evict pods of lower priority. It also evicts the remaining members of a gang that is
-	// below its minimum and cannot be completed. It requires Evict. Default: no preemption.
+	// Preempt lets unschedulable pods evict pods of lower priority. It also evicts the remaining members of a gang that
+	// is below its minimum and cannot be completed. It requires Evict. Default: no preemption.
 	Preempt scheduler.Preemption
 
-	// Bind stores a placement, so that the Pods watch reports it. Required. An error requeues the pod. Bind may be called
-	// again for a bound pod if the watch does not report the binding within ConfirmWithin.
+	// Bind stores a placement, so that the Pods watch reports it. Required. An error requeues the pod. Bind may be
+	// called again for a bound pod if the watch does not report the binding within ConfirmWithin.
 	Bind func(context.Context, scheduler.Placement) error
 
-	// Evict deletes a pod, or unbinds it so that the Pods watch reports it as pending. It is called if the pod's node is
-	// gone, has a taint that the pod no longer tolerates, or is needed for a preemptor. why is a human-readable reason. A
-	// failed call is retried. Default: pods are not evicted.
+	// Evict deletes a pod, or unbinds it so that the Pods watch reports it as pending. It is called if the pod's node
+	// is gone, has a taint that the pod no longer tolerates, or is needed for a preemptor. why is a human-readable
+	// reason. A failed call is retried. Default: pods are not evicted.
 	Evict func(ctx context.Context, pod scheduler.PodRef, why string) error
 
-	// LostAfter is how long a node must be missing before its pods are evicted, so that recreating a node object does not
-	// cost its pods. Default 40 s, as in Kubernetes; 1 ms to 24 h, or [Never].
+	// LostAfter is how long a node must be missing before its pods are evicted, so that recreating a node object does
+	// not cost its pods. Default 40 s, as in Kubernetes; 1 ms to 24 h, or [Never].
 	LostAfter time.Duration
 
 	// Workers is how many calls of Bind and Evict run at once. Default 16; 1 to 1,024.
@@ -68,14 +68,14 @@ type Config struct {
 	// Batch is how many pods are planned together. Default 256; 1 to 65,536.
 	Batch int
 
-	// ConfirmWithin is how long the Pods watch may take to report a successful Bind. After that the pod reverts to its last
-	// observed value. Default 10 s; 100 ms to 1 h.
+	// ConfirmWithin is how long the Pods watch may take to report a successful Bind. After that the pod reverts to its
+	// last observed value. Default 10 s; 100 ms to 1 h.
 	ConfirmWithin time.Duration
 
 	// Pending receives the diagnosis of each unschedulable pod. Calls come one at a time, in no particular order, on a
-	// separate goroutine, so a slow callback does not delay scheduling. While it is busy only the latest diagnosis of each
-	// pod is retained, and none for pods that are placed or deleted. Run waits for the current call before it returns.
-	// Optional.
+	// separate goroutine, so a slow callback does not delay scheduling. While it is busy only the latest diagnosis of
+	// each pod is retained, and none for pods that are placed or deleted. Run waits for the current call before it
+	// returns. Optional.
 	Pending func(pod scheduler.PodRef, why scheduler.Diagnosis)
 
 	// Logger reports failed calls of Bind and Evict, unconfirmed bindings, rejected values and unread fields.

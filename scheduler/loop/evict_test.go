@@ -27,7 +27,9 @@ func TestPreempts(t *testing.T) {
 			vip := scheduler.Pod{Namespace: "d", Name: "vip", Priority: 5, Requests: scheduler.Resources{"cpu": 1}}
 			c.pods.Put(vip.Key(), vip, 0)
 			advanceTime(time.Second)
-			if got := c.evicted(); len(got) != 1 || got[0] != "old: d/vip needs its place" || c.nodeOf("vip") != "n1" || c.nodeOf("old") != "" {
+			got := c.evicted()
+			if len(got) != 1 || got[0] != "old: d/vip needs its place" || c.nodeOf("vip") != "n1" ||
+				c.nodeOf("old") != "" {
 				t.Errorf("evicted %q, vip on %q, old on %q", got, c.nodeOf("vip"), c.nodeOf("old"))
 			}
 			c.pods.Delete("d/vip", 0)
@@ -47,7 +49,11 @@ func TestTaintEvicts(t *testing.T) {
 		var quotas watch.Set[scheduler.Quota]
 		c.putNode("n1", 2)
 		minute := int64(60)
-		p := scheduler.Pod{Namespace: "d", Name: "a", Tolerations: []scheduler.Toleration{{Key: "down", Operator: scheduler.OpExists, Seconds: &minute}}}
+		p := scheduler.Pod{
+			Namespace:   "d",
+			Name:        "a",
+			Tolerations: []scheduler.Toleration{{Key: "down", Operator: scheduler.OpExists, Seconds: &minute}},
+		}
 		c.pods.Put(p.Key(), p, 0)
 		c.markSynced()
 		cfg := c.config()
@@ -68,14 +74,18 @@ func TestTaintEvicts(t *testing.T) {
 			if c.nodeOf("a") != "n1" {
 				t.Fatalf("a is on %q", c.nodeOf("a"))
 			}
-			c.nodes.Put("n1", scheduler.Node{Name: "n1", Taints: []scheduler.Taint{{Key: "down", Effect: scheduler.NoExecute, Added: time.Now()}}}, 0)
+			c.nodes.Put("n1", scheduler.Node{
+				Name:   "n1",
+				Taints: []scheduler.Taint{{Key: "down", Effect: scheduler.NoExecute, Added: time.Now()}},
+			}, 0)
 			c.putNode("n2", 1)
 			advanceTime(59 * time.Second)
 			if len(c.evicted()) != 0 {
 				t.Errorf("evicted early: %q", c.evicted())
 			}
 			advanceTime(2 * time.Second)
-			if got := c.evicted(); len(got) != 1 || got[0] != "a: node n1 has a taint that it does not tolerate" || c.nodeOf("a") == "" {
+			got := c.evicted()
+			if len(got) != 1 || got[0] != "a: node n1 has a taint that it does not tolerate" || c.nodeOf("a") == "" {
 				t.Errorf("evicted %q, a on %q", got, c.nodeOf("a"))
 			}
 		})
@@ -110,7 +120,8 @@ func TestLostNodeEvicts(t *testing.T) {
 				t.Errorf("evicted %q while the node may come back", got)
 			}
 			advanceTime(2 * time.Second)
-			if got := strings.Join(c.evicted(), "; "); got != "a: node n1 is gone; b: node n1 is gone" && got != "b: node n1 is gone; a: node n1 is gone" {
+			got := strings.Join(c.evicted(), "; ")
+			if got != "a: node n1 is gone; b: node n1 is gone" && got != "b: node n1 is gone; a: node n1 is gone" {
 				t.Errorf("evicted %q", got)
 			}
 			n2 := 0
@@ -141,13 +152,20 @@ func TestTaintWithoutTime(t *testing.T) {
 		c := &fakeCluster{}
 		c.putNode("n1", 2)
 		minute := int64(60)
-		p := scheduler.Pod{Namespace: "d", Name: "a", Tolerations: []scheduler.Toleration{{Key: "down", Operator: scheduler.OpExists, Seconds: &minute}}}
+		p := scheduler.Pod{
+			Namespace:   "d",
+			Name:        "a",
+			Tolerations: []scheduler.Toleration{{Key: "down", Operator: scheduler.OpExists, Seconds: &minute}},
+		}
 		c.pods.Put(p.Key(), p, 0)
 		c.markSynced()
 		runLoop(t, c.config(), func() {
 			advanceTime(time.Second)
 			for range 2 { // the watch delivers the node twice
-				c.nodes.Put("n1", scheduler.Node{Name: "n1", Taints: []scheduler.Taint{{Key: "down", Effect: scheduler.NoExecute}}}, 0)
+				c.nodes.Put("n1", scheduler.Node{
+					Name:   "n1",
+					Taints: []scheduler.Taint{{Key: "down", Effect: scheduler.NoExecute}},
+				}, 0)
 				advanceTime(29 * time.Second)
 				if got := c.evicted(); len(got) > 0 {
 					t.Fatalf("evicted %q too early", got)
@@ -161,8 +179,8 @@ func TestTaintWithoutTime(t *testing.T) {
 	})
 }
 
-// If a victim does not terminate, the preemptor tries another node after a while. A pod that found no victims is retried
-// when that changes.
+// If a victim does not terminate, the preemptor tries another node after a while. A pod that found no victims is
+// retried when that changes.
 func TestVictimsThatStay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leak.Check(t)
@@ -174,7 +192,13 @@ func TestVictimsThatStay(t *testing.T) {
 		}
 		c.putNode("n3", 4)
 		for name, priority := range map[string]int32{"top": 9, "low": 0} {
-			p := scheduler.Pod{Namespace: "d", Name: name, Node: "n3", Priority: priority, Requests: scheduler.Resources{"cpu": 2}}
+			p := scheduler.Pod{
+				Namespace: "d",
+				Name:      name,
+				Node:      "n3",
+				Priority:  priority,
+				Requests:  scheduler.Resources{"cpu": 2},
+			}
 			c.pods.Put(p.Key(), p, 0)
 		}
 		c.markSynced()

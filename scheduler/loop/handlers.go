@@ -11,18 +11,24 @@ import (
 )
 
 func (l *loop) watchedInputs() []clusterparts.Input {
-	all := []clusterparts.Input{clusterparts.In(l.cfg.Nodes, l.onNodeSet, l.onNodeDeleted), clusterparts.In(l.cfg.Pods, l.onPodSet, l.onPodDeleted)}
+	all := []clusterparts.Input{
+		clusterparts.In(l.cfg.Nodes, l.onNodeSet, l.onNodeDeleted),
+		clusterparts.In(l.cfg.Pods, l.onPodSet, l.onPodDeleted),
+	}
 	all = appendOptionalInput(l, all, "namespace", l.cfg.Namespaces, l.state.SetNamespace, l.state.DeleteNamespace)
 	all = appendOptionalInput(l, all, "budget", l.cfg.Budgets, l.state.SetBudget, l.state.DeleteBudget)
 	all = appendOptionalInput(l, all, "quota", l.cfg.Quotas, l.state.SetQuota, l.state.DeleteQuota)
 	all = appendOptionalInput(l, all, "volume", l.cfg.Volumes, l.state.SetVolume, l.state.DeleteVolume)
 	all = appendOptionalInput(l, all, "claim", l.cfg.Claims, l.onClaimSet, l.state.DeleteClaim)
-	all = appendOptionalInput(l, all, "storage class", l.cfg.StorageClasses, l.state.SetStorageClass, l.state.DeleteStorageClass)
+	all = appendOptionalInput(l, all, "storage class",
+		l.cfg.StorageClasses, l.state.SetStorageClass, l.state.DeleteStorageClass)
 	return appendOptionalInput(l, all, "gang", l.cfg.Gangs, l.state.SetGang, l.state.DeleteGang)
 }
 
 // appendOptionalInput appends an input for w, unless w is nil.
-func appendOptionalInput[T clusterparts.Keyed](l *loop, all []clusterparts.Input, kind string, w clusterparts.Watch[T], set func(T) error, del func(string) error) []clusterparts.Input {
+func appendOptionalInput[T clusterparts.Keyed](
+	l *loop, all []clusterparts.Input, kind string, w clusterparts.Watch[T], set func(T) error, del func(string) error,
+) []clusterparts.Input {
 	if w == nil {
 		return all
 	}
@@ -55,9 +61,11 @@ func (l *loop) onNodeSet(n scheduler.Node) error {
 	l.mu.Unlock()
 	n.Taints = slices.Clone(n.Taints)
 	for i := range n.Taints {
-		if t := &n.Taints[i]; t.Effect == scheduler.NoExecute && t.Added.IsZero() { // count from when the taint was first seen
+		if t := &n.Taints[i]; t.Effect == scheduler.NoExecute && t.Added.IsZero() {
+			// Count from when the taint was first seen.
 			t.Added = time.Now()
-			if old := slices.IndexFunc(l.taints[n.Name], func(o scheduler.Taint) bool { return o.String() == t.String() }); old >= 0 {
+			old := slices.IndexFunc(l.taints[n.Name], func(o scheduler.Taint) bool { return o.String() == t.String() })
+			if old >= 0 {
 				t.Added = l.taints[n.Name][old].Added
 			}
 		}
@@ -149,8 +157,8 @@ func (l *loop) setPodLocked(p scheduler.Pod) error {
 	return nil
 }
 
-// storeObservedPod updates the State and the Queue. ours means that the pod is bound where this loop placed it. The caller
-// holds mu.
+// storeObservedPod updates the State and the Queue. ours means that the pod is bound where this loop placed it. The
+// caller holds mu.
 func (l *loop) storeObservedPod(p scheduler.Pod, retry, ours bool) error {
 	if err := l.state.SetPod(p); err != nil {
 		return err

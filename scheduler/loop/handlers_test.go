@@ -21,11 +21,18 @@ func TestBindsOnlyPodsThatNameIt(t *testing.T) {
 			for _, name := range profiles {
 				c.pods.Put("d/p"+name, scheduler.Pod{Namespace: "d", Name: "p" + name, Profile: name}, 0)
 			}
-			c.pods.Put("d/runs", scheduler.Pod{Namespace: "d", Name: "runs", Profile: "other", Node: "n", Requests: scheduler.Resources{"cpu": 4}}, 0)
+			c.pods.Put("d/runs", scheduler.Pod{
+				Namespace: "d",
+				Name:      "runs",
+				Profile:   "other",
+				Node:      "n",
+				Requests:  scheduler.Resources{"cpu": 4},
+			}, 0)
 			c.putPod("plarge", 1)
 			c.markSynced()
 			cfg := c.config()
-			cfg.SchedulerNames, cfg.Scheduler.Profiles = names, map[string]scheduler.Objective{"wide": scheduler.LeastAllocated}
+			cfg.SchedulerNames = names
+			cfg.Scheduler.Profiles = map[string]scheduler.Objective{"wide": scheduler.LeastAllocated}
 			runLoop(t, cfg, func() { advanceTime(time.Minute) })
 			var bound []string
 			for _, name := range append(profiles, "large") {
@@ -43,8 +50,18 @@ func TestBindsOnlyPodsThatNameIt(t *testing.T) {
 func TestInvalidPodHoldsItsNodeWhileBound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &fakeCluster{}
-		c.nodes.Put("n", scheduler.Node{Name: "n", Labels: clusterparts.Labels{"-": ""}, Allocatable: scheduler.Resources{"cpu": 4}}, 0)
-		p := scheduler.Pod{Namespace: "d", Name: "runs", Node: "n", Requests: scheduler.Resources{"cpu": 4}, Tolerations: []scheduler.Toleration{{Key: "k", Operator: "Like"}}}
+		c.nodes.Put("n", scheduler.Node{
+			Name:        "n",
+			Labels:      clusterparts.Labels{"-": ""},
+			Allocatable: scheduler.Resources{"cpu": 4},
+		}, 0)
+		p := scheduler.Pod{
+			Namespace:   "d",
+			Name:        "runs",
+			Node:        "n",
+			Requests:    scheduler.Resources{"cpu": 4},
+			Tolerations: []scheduler.Toleration{{Key: "k", Operator: "Like"}},
+		}
 		c.pods.Put(p.Key(), p, 0)
 		c.putPod("new", 4)
 		c.markSynced()

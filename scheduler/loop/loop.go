@@ -16,11 +16,11 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// Run schedules pods until ctx is done, and then returns nil, or until a watch fails, and then returns its error. Nothing is
-// planned or evicted before all watches are synced. Nodes and bound pods count as far as they are valid, and their unread
-// fields are logged. Any other invalid object is rejected, counted and logged; its last valid value stays and the loop
-// continues. No goroutine outlives Run. For an invalid Config the error joins a
-// [*clusterparts.FieldError] for each field.
+// Run schedules pods until ctx is done, and then returns nil, or until a watch fails, and then returns its error.
+// Nothing is planned or evicted before all watches are synced. Nodes and bound pods count as far as they are valid, and
+// their unread fields are logged. Any other invalid object is rejected, counted and logged; its last valid value stays
+// and the loop continues. No goroutine outlives Run. For an invalid Config the error joins a [*clusterparts.FieldError]
+// for each field.
 func Run(ctx context.Context, cfg Config) error {
 	l, err := newLoop(cfg)
 	if err != nil {
@@ -86,12 +86,13 @@ func newLoop(cfg Config) (*loop, error) {
 		state = cfg.State
 	}
 	return &loop{
-		cfg:            cfg,
-		state:          state,
-		queue:          queue,
-		wake:           make(chan struct{}, 1),
-		workerSlots:    make(chan struct{}, cfg.Workers),
-		rejections:     validation.NewRejections(cfg.Logger, "scheduler: invalid object rejected, keeping its last valid version"),
+		cfg:         cfg,
+		state:       state,
+		queue:       queue,
+		wake:        make(chan struct{}, 1),
+		workerSlots: make(chan struct{}, cfg.Workers),
+		rejections: validation.NewRejections(cfg.Logger,
+			"scheduler: invalid object rejected, keeping its last valid version"),
 		taints:         map[string][]scheduler.Taint{},
 		unprovided:     map[string]scheduler.VolumeChoice{},
 		diagnosesReady: make(chan struct{}, 1),

@@ -132,8 +132,8 @@ func TestInvalidValueIsLoggedAndCounted(t *testing.T) {
 	})
 }
 
-// The loop continues while Pending blocks. Afterwards Pending gets the latest status of each pod, one call at a time, except
-// for pods that were placed or deleted meanwhile.
+// The loop continues while Pending blocks. Afterwards Pending gets the latest status of each pod, one call at a time,
+// except for pods that were placed or deleted meanwhile.
 func TestSlowPendingDoesNotBlockLoop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leak.Check(t)
@@ -227,8 +227,8 @@ func TestRunWaitsForPending(t *testing.T) {
 	})
 }
 
-// A pod deleted while pending is never bound. A pod that is deleted before Pods shows its binding, and then recreated, is
-// treated as new.
+// A pod deleted while pending is never bound. A pod that is deleted before Pods shows its binding, and then recreated,
+// is treated as new.
 func TestDeletedPodIsForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leak.Check(t)
@@ -274,8 +274,8 @@ func TestStateMustBeNew(t *testing.T) {
 	}
 }
 
-// TestRandomChanges changes nodes and pods at random while Bind sometimes fails. No node may be overcommitted, and once the
-// loop is idle no pending pod may fit.
+// TestRandomChanges changes nodes and pods at random while Bind sometimes fails. No node may be overcommitted, and once
+// the loop is idle no pending pod may fit.
 func TestRandomChanges(t *testing.T) {
 	for seed := range scale.Seeds(t, 60) {
 		synctest.Test(t, func(t *testing.T) {
@@ -300,7 +300,8 @@ func TestRandomChanges(t *testing.T) {
 				if p, _ := c.pods.Get(b.Pod.String()); used+p.Requests["cpu"] > n.Allocatable["cpu"] && !quiet {
 					return errors.New("the store refuses: it knows something that the loop does not yet")
 				} else if used+p.Requests["cpu"] > n.Allocatable["cpu"] {
-					t.Errorf("seed %d: %s with %d of %d gets %s with %d", seed, b.Node, used, n.Allocatable["cpu"], b.Pod, p.Requests["cpu"])
+					t.Errorf("seed %d: %s with %d of %d gets %s with %d",
+						seed, b.Node, used, n.Allocatable["cpu"], b.Pod, p.Requests["cpu"])
 				}
 				return nil
 			}
@@ -310,7 +311,10 @@ func TestRandomChanges(t *testing.T) {
 					c.mu.Lock()
 					switch i := r.Intn(30); r.Intn(5) {
 					case 0:
-						c.nodes.Put(fmt.Sprint("n", i%5), scheduler.Node{Name: fmt.Sprint("n", i%5), Allocatable: scheduler.Resources{"cpu": int64(3 + r.Intn(6))}}, 0)
+						c.nodes.Put(fmt.Sprint("n", i%5), scheduler.Node{
+							Name:        fmt.Sprint("n", i%5),
+							Allocatable: scheduler.Resources{"cpu": int64(3 + r.Intn(6))},
+						}, 0)
 					case 1:
 						if r.Intn(3) == 0 {
 							c.nodes.Delete(fmt.Sprint("n", i%5), 0)

@@ -22,26 +22,26 @@ var errClosed = fmt.Errorf("announce: %w", clusterparts.ErrClosed)
 
 // Config configures an Announcer. The zero value works.
 type Config struct {
-	// Interfaces names the interfaces that answer, each for all addresses. An interface that does not exist yet is used once
-	// it appears. By default every interface answers for the addresses in its own subnets.
+	// Interfaces names the interfaces that answer, each for all addresses. An interface that does not exist yet is used
+	// once it appears. By default every interface answers for the addresses in its own subnets.
 	Interfaces []string
 
-	// NetNS is the path of the network namespace to work in (/run/netns/x, /proc/self/fd/7). Default empty: that of the thread
-	// that calls Open.
+	// NetNS is the path of the network namespace to work in (/run/netns/x, /proc/self/fd/7). Default empty: that of the
+	// thread that calls Open.
 	NetNS string
 
-	// Notify is called when another machine claims an address that this one answers for, at most once every 10 seconds for
-	// each address. Calls are sequential, and up to 64 of the latest conflicts are queued while one runs. Only Close waits
-	// for it, so it must not call or wait for Close; it may call Set. Default: none.
+	// Notify is called when another machine claims an address that this one answers for, at most once every 10 seconds
+	// for each address. Calls are sequential, and up to 64 of the latest conflicts are queued while one runs. Only
+	// Close waits for it, so it must not call or wait for Close; it may call Set. Default: none.
 	Notify func(Conflict)
 
 	// Logger gets conflicts, and addresses that no interface answers for. Default: no logging.
 	Logger *slog.Logger
 }
 
-// Conflict is another machine's claim to an address that this one answers for. Typical causes are a faulty election, a node
-// that returns from a partition, or a manually configured address. The Announcer keeps answering and does not defend the
-// address: the application decides which node stops.
+// Conflict is another machine's claim to an address that this one answers for. Typical causes are a faulty election, a
+// node that returns from a partition, or a manually configured address. The Announcer keeps answering and does not
+// defend the address: the application decides which node stops.
 type Conflict struct {
 	Addr      netip.Addr
 	Interface string           // where the claim was received
@@ -91,8 +91,8 @@ type transport interface {
 }
 
 // Open starts an Announcer without addresses. For an invalid Config the error joins a *clusterparts.FieldError for each
-// problem. It matches os.ErrPermission if the process may not open packet sockets (CAP_NET_RAW), and errors.ErrUnsupported
-// on systems other than Linux.
+// problem. It matches os.ErrPermission if the process may not open packet sockets (CAP_NET_RAW), and
+// errors.ErrUnsupported on systems other than Linux.
 func Open(cfg Config) (*Announcer, error) {
 	if err := cfg.checkFields(); err != nil {
 		return nil, err
@@ -121,7 +121,10 @@ func (c *Config) checkFields() error {
 
 func startAnnouncer(cfg Config, src transport) (*Announcer, error) {
 	a := &Announcer{
-		done: make(chan struct{}), setRequests: make(chan *setRequest), received: make(chan message, 64), linksChanged: make(chan struct{}, 1),
+		done:         make(chan struct{}),
+		setRequests:  make(chan *setRequest),
+		received:     make(chan message, 64),
+		linksChanged: make(chan struct{}, 1),
 	}
 	a.ctx, a.cancel = context.WithCancelCause(context.Background())
 	log := cfg.Logger
@@ -159,8 +162,8 @@ func startAnnouncer(cfg Config, src transport) (*Announcer, error) {
 // linkRefreshDelay is the minimum time between two listings of the interfaces, which change often as pods come and go.
 const linkRefreshDelay = 100 * time.Millisecond
 
-// runSpeaker is the only goroutine that uses the speaker, so no packet is sent for an address after the Set that removed it
-// returns.
+// runSpeaker is the only goroutine that uses the speaker, so no packet is sent for an address after the Set that
+// removed it returns.
 func (a *Announcer) runSpeaker(s *speaker) {
 	repeat, delay := time.NewTimer(0), time.NewTimer(0)
 	defer repeat.Stop()
@@ -233,14 +236,14 @@ func (a *Announcer) watchLinks(src transport) {
 	}
 }
 
-// Set replaces the set of addresses that this machine answers for. It returns once each new address has been announced on
-// each of its links. Addresses that were already set are not announced again. Nothing more is sent for removed addresses;
-// the node that takes them over announces them.
+// Set replaces the set of addresses that this machine answers for. It returns once each new address has been announced
+// on each of its links. Addresses that were already set are not announced again. Nothing more is sent for removed
+// addresses; the node that takes them over announces them.
 //
-// An address that is not plain unicast is rejected with a *clusterparts.FieldError. All rejections are joined, and the other
-// addresses are set. Set also reports an address that is assigned to an active Ethernet interface, or is the network or
-// broadcast address of a local subnet. Such an address stays in the set, and is answered for as soon as that is no longer
-// so.
+// An address that is not plain unicast is rejected with a *clusterparts.FieldError. All rejections are joined, and the
+// other addresses are set. Set also reports an address that is assigned to an active Ethernet interface, or is the
+// network or broadcast address of a local subnet. Such an address stays in the set, and is answered for as soon as that
+// is no longer so.
 func (a *Announcer) Set(ctx context.Context, addrs []netip.Addr) error {
 	errs := validation.FieldErrors{Object: "announce.Set"}
 	reject := func(i int, reason string) { errs.Addf(fmt.Sprintf("addrs[%d]", i), "%s %s", addrs[i], reason) }

@@ -33,7 +33,13 @@ type fakeTransport struct {
 }
 
 func newFake(links ...link) *fakeTransport {
-	return &fakeTransport{incoming: make(chan message), changed: make(chan error), closed: make(chan struct{}), all: links, members: map[linkAddr]bool{}}
+	return &fakeTransport{
+		incoming: make(chan message),
+		changed:  make(chan error),
+		closed:   make(chan struct{}),
+		all:      links,
+		members:  map[linkAddr]bool{},
+	}
 }
 
 func (f *fakeTransport) listLinks() ([]link, error) {
@@ -164,9 +170,17 @@ func TestAnnouncements(t *testing.T) {
 		expect(t, "without an address", f.drainSent(t), nil)
 
 		set("10.0.0.5", "fd00::5", "10.1.0.5", "192.0.2.5")
-		expect(t, "at once", f.drainSent(t), map[string]int{"10.0.0.5" + mac1: 2, "fd00::5" + mac1: 1, "10.1.0.5" + mac2: 2})
+		expect(t, "at once", f.drainSent(t), map[string]int{
+			"10.0.0.5" + mac1: 2,
+			"fd00::5" + mac1:  1,
+			"10.1.0.5" + mac2: 2,
+		})
 		time.Sleep(time.Minute)
-		expect(t, "repeated", f.drainSent(t), map[string]int{"10.0.0.5" + mac1: 8, "fd00::5" + mac1: 4, "10.1.0.5" + mac2: 8})
+		expect(t, "repeated", f.drainSent(t), map[string]int{
+			"10.0.0.5" + mac1: 8,
+			"fd00::5" + mac1:  4,
+			"10.1.0.5" + mac2: 8,
+		})
 		if s := a.Stats(); s.Addrs != 4 || s.Silent != 1 || s.Interfaces != 2 || s.Announced != 15 {
 			t.Errorf("%+v", s)
 		}
@@ -220,7 +234,12 @@ func TestNoPacketAfterRemoval(t *testing.T) {
 		wg.Go(func() {
 			for {
 				select {
-				case f.incoming <- message{link: 1, from: mac{2, 9}, ip: addrs("10.0.0.9")[0], target: addrs("10.0.0.5")[0]}:
+				case f.incoming <- message{
+					link:   1,
+					from:   mac{2, 9},
+					ip:     addrs("10.0.0.9")[0],
+					target: addrs("10.0.0.5")[0],
+				}:
 				case <-f.closed:
 					return
 				}
@@ -265,7 +284,8 @@ func TestNoPacketAfterRemoval(t *testing.T) {
 
 func TestRequestsAndConflicts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFake(eth(1, "one", 1, "10.0.0.0/24", "fd00::/64"), eth(2, "two", 2, "10.0.0.0/24"), eth(3, "other", 3, "10.3.0.0/24"))
+		f := newFake(eth(1, "one", 1, "10.0.0.0/24", "fd00::/64"), eth(2, "two", 2, "10.0.0.0/24"),
+			eth(3, "other", 3, "10.3.0.0/24"))
 		var reported []Conflict
 		a, err := startAnnouncer(Config{Notify: func(c Conflict) { reported = append(reported, c) }}, f)
 		if err != nil {
@@ -315,7 +335,8 @@ func TestRequestsAndConflicts(t *testing.T) {
 				t.Errorf("%s: %d conflicts", c.what, n)
 			}
 		}
-		if len(reported) != 1 || reported[0].Addr != ours || reported[0].Interface != "one" || reported[0].MAC.String() != far.String() {
+		if len(reported) != 1 || reported[0].Addr != ours || reported[0].Interface != "one" ||
+			reported[0].MAC.String() != far.String() {
 			t.Errorf("told %v", reported)
 		}
 		time.Sleep(11 * time.Second)
@@ -359,7 +380,8 @@ func TestFault(t *testing.T) {
 
 func TestMisuse(t *testing.T) {
 	var field *clusterparts.FieldError
-	if _, err := Open(Config{Interfaces: []string{"eth0", ""}}); !errors.As(err, &field) || field.Path != "Interfaces[1]" {
+	if _, err := Open(Config{Interfaces: []string{"eth0", ""}}); !errors.As(err, &field) ||
+		field.Path != "Interfaces[1]" {
 		t.Error(err)
 	}
 	if _, err := Open(Config{NetNS: "/nowhere"}); !errors.As(err, &field) || field.Path != "NetNS" {
@@ -392,7 +414,8 @@ func TestMisuse(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if err := a.Set(t.Context(), nil); !errors.Is(err, clusterparts.ErrClosed) || !errors.Is(a.Err(), clusterparts.ErrClosed) {
+	if err := a.Set(t.Context(), nil); !errors.Is(err, clusterparts.ErrClosed) ||
+		!errors.Is(a.Err(), clusterparts.ErrClosed) {
 		t.Error(err, a.Err())
 	}
 }

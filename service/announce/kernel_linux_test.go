@@ -44,7 +44,13 @@ type lab struct {
 func newLab(t *testing.T) *lab {
 	t.Parallel()
 	n := nstest.New(t)
-	l := &lab{t: t, net: n, lan: n.Switch("lan"), client: n.Host("client"), nodes: [2]*nstest.Host{n.Router("node0"), n.Router("node1")}}
+	l := &lab{
+		t:      t,
+		net:    n,
+		lan:    n.Switch("lan"),
+		client: n.Host("client"),
+		nodes:  [2]*nstest.Host{n.Router("node0"), n.Router("node1")},
+	}
 	n.Link(l.lan, l.client, "10.9.0.9/24", "fd09::9/64")
 	for _, f := range []string{"ipv4", "ipv6"} { // resolution fails after three probes
 		l.client.SetSysctl("net."+f+".neigh.lan.retrans_time_ms", "200")
@@ -178,7 +184,8 @@ func TestKernelAnswers(t *testing.T) {
 		l.waitResolved(v, l.mac(l.nodes[0]))
 	}
 	waitFor(t, "both answers are counted", func() bool { return a.Stats().Answered >= 2 }) // after they are sent
-	if s := a.Stats(); s.Addrs != 2 || s.Silent != 0 || s.Interfaces != 1 || s.Announced < 2 || s.Conflicts+s.Unsent > 0 {
+	s := a.Stats()
+	if s.Addrs != 2 || s.Silent != 0 || s.Interfaces != 1 || s.Announced < 2 || s.Conflicts+s.Unsent > 0 {
 		t.Errorf("%+v", s)
 	}
 	if s := idle.Stats(); s != (Stats{}) {
@@ -189,8 +196,12 @@ func TestKernelAnswers(t *testing.T) {
 	before := a.Stats().Answered
 	l.do(l.client, func() error {
 		for _, v := range vips {
-			err := netlink.NeighSet(&netlink.Neigh{LinkIndex: l.link(l.client).Attrs().Index, State: unix.NUD_PROBE, IP: v.AsSlice(),
-				HardwareAddr: l.link(l.nodes[0]).Attrs().HardwareAddr})
+			err := netlink.NeighSet(&netlink.Neigh{
+				LinkIndex:    l.link(l.client).Attrs().Index,
+				State:        unix.NUD_PROBE,
+				IP:           v.AsSlice(),
+				HardwareAddr: l.link(l.nodes[0]).Attrs().HardwareAddr,
+			})
 			if err != nil {
 				return err
 			}
@@ -248,12 +259,16 @@ func TestKernelDuplicateAddressDetection(t *testing.T) {
 	a := l.open(l.nodes[0], Config{})
 	l.set(a, vips...)
 	// An announcement would also tell the client that the address is taken, and so hide a missing answer.
-	waitFor(t, "the announcements are over", func() bool { return a.Stats().Announced >= uint64(announceCount*len(vips)) })
+	waitFor(t, "the announcements are over", func() bool {
+		return a.Stats().Announced >= uint64(announceCount*len(vips))
+	})
 
 	l.client.SetSysctl("net.ipv6.conf.lan.accept_dad", "1")
 	l.client.SetSysctl("net.ipv6.conf.lan.dad_transmits", "30") // a second each, in which the answer counts
 	l.do(l.client, func() error {
-		return netlink.AddrAdd(l.link(l.client), &netlink.Addr{IPNet: &net.IPNet{IP: vip6.AsSlice(), Mask: net.CIDRMask(64, 128)}})
+		return netlink.AddrAdd(l.link(l.client), &netlink.Addr{
+			IPNet: &net.IPNet{IP: vip6.AsSlice(), Mask: net.CIDRMask(64, 128)},
+		})
 	})
 	waitFor(t, "the client finds that "+vip6.String()+" is taken", func() (failed bool) {
 		l.do(l.client, func() error {
@@ -359,8 +374,8 @@ func TestKernelLinks(t *testing.T) {
 	}
 }
 
-// Local, network and broadcast addresses are rejected, and the others are set. An address that stops being local is answered
-// for, so that a migration from a program like keepalived does not leave it unanswered.
+// Local, network and broadcast addresses are rejected, and the others are set. An address that stops being local is
+// answered for, so that a migration from a program like keepalived does not leave it unanswered.
 func TestKernelLocalAddresses(t *testing.T) {
 	l := newLab(t)
 	a := l.open(l.nodes[0], Config{})
@@ -423,7 +438,10 @@ func TestKernelLocalAddresses(t *testing.T) {
 	// Another node may still send from the address, on connections that predate a move. Its neighbour requests are not
 	// conflicts.
 	l.do(l.nodes[1], func() error {
-		c, err := net.DialUDP("udp4", &net.UDPAddr{IP: vip4.AsSlice()}, &net.UDPAddr{IP: net.IPv4(10, 9, 0, 9), Port: 9})
+		c, err := net.DialUDP("udp4", &net.UDPAddr{IP: vip4.AsSlice()}, &net.UDPAddr{
+			IP:   net.IPv4(10, 9, 0, 9),
+			Port: 9,
+		})
 		if err != nil {
 			return err
 		}
@@ -464,8 +482,8 @@ func TestKernelMove(t *testing.T) {
 	}
 	l.set(as[0], vips...)
 
-	// Every connection started after a move must reach the new node immediately. One that is being established during the
-	// move may fail, because the new node has no state for it.
+	// Every connection started after a move must reach the new node immediately. One that is being established during
+	// the move may fail, because the new node has no state for it.
 	var moves atomic.Int64 // odd while one is under way
 	var stop atomic.Bool
 	var connects, broken atomic.Int64
@@ -520,8 +538,12 @@ func TestKernelMove(t *testing.T) {
 func slice(addr string) *clusterparts.EndpointSlice {
 	a := netip.MustParseAddr(addr)
 	return &clusterparts.EndpointSlice{
-		Namespace: "default", Name: "web-" + addr, Service: "web", IPv6: a.Is6(),
-		Ports: []clusterparts.EndpointPort{{Port: 80}}, Endpoints: []clusterparts.Endpoint{{Addr: a, Ready: true, Serving: true}},
+		Namespace: "default",
+		Name:      "web-" + addr,
+		Service:   "web",
+		IPv6:      a.Is6(),
+		Ports:     []clusterparts.EndpointPort{{Port: 80}},
+		Endpoints: []clusterparts.Endpoint{{Addr: a, Ready: true, Serving: true}},
 	}
 }
 

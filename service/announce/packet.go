@@ -90,8 +90,8 @@ const (
 	flagOverride  = 0x20
 )
 
-// encodeAdvertisement builds a neighbour advertisement that maps addr to from (RFC 4861, 4.4). Its source is addr, as from a
-// host that has the address, so the interface needs no address of its own.
+// encodeAdvertisement builds a neighbour advertisement that maps addr to from (RFC 4861, 4.4). Its source is addr, as
+// from a host that has the address, so the interface needs no address of its own.
 func encodeAdvertisement(flags byte, from mac, addr, to netip.Addr) []byte {
 	b := make([]byte, 0, ipLen+ndLen+8)
 	b = append(b, 0x60, 0, 0, 0, 0, ndLen+8, icmpv6, 255)
@@ -123,7 +123,8 @@ func icmpv6Checksum(ip []byte) uint16 {
 	return uint16(s)
 }
 
-// parseND parses an IPv6 packet whose frame has the source from. ok is false for packets that RFC 4861, 7.1 says to discard.
+// parseND parses an IPv6 packet whose frame has the source from. ok is false for packets that RFC 4861, 7.1 says to
+// discard.
 func parseND(b []byte, from mac) (m message, ok bool) {
 	if len(b) < ipLen+ndLen || b[0]>>4 != 6 || b[6] != icmpv6 || b[7] != 255 {
 		return m, false

@@ -24,10 +24,12 @@ func FuzzParse(f *testing.F) {
 			return
 		}
 		a4, a6, hw := netip.AddrFrom4([4]byte(b)), netip.AddrFrom16([16]byte(b)), mac(b[16:])
-		if m, ok := parseARP(encodeARP(arpReply, hw, a4, to, a4)); !ok || m.from != hw || m.target.IsValid() || m.claimed.IsValid() == a4.IsUnspecified() {
+		m, ok := parseARP(encodeARP(arpReply, hw, a4, to, a4))
+		if !ok || m.from != hw || m.target.IsValid() || m.claimed.IsValid() == a4.IsUnspecified() {
 			t.Errorf("%s at %s read as %+v", a4, hw, m)
 		}
-		if m, ok := parseND(encodeAdvertisement(flagOverride, hw, a6, allNodes), to); ok == a6.IsMulticast() || ok && (m.from != hw || m.claimed != a6) {
+		if m, ok := parseND(encodeAdvertisement(flagOverride, hw, a6, allNodes), to); ok == a6.IsMulticast() ||
+			ok && (m.from != hw || m.claimed != a6) {
 			t.Errorf("%s at %s read as %+v", a6, hw, m)
 		}
 	})

@@ -14,8 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
-// An address is announced several times, because frames get lost and a switch port that has just come up may drop the first
-// ones. RFC 4861, 7.2.6 asks for an interval of one second.
+// An address is announced several times, because frames get lost and a switch port that has just come up may drop the
+// first ones. RFC 4861, 7.2.6 asks for an interval of one second.
 const (
 	announceCount    = 5
 	announceInterval = time.Second
@@ -104,7 +104,9 @@ func (s *speaker) refreshLinks(now time.Time) error {
 		s.links[l.index] = l
 	}
 	// A link that has lost its carrier may be on another switch port, so its addresses count as new.
-	maps.DeleteFunc(s.bindings, func(p linkAddr, _ mac) bool { return before[p.link].carrierChanges != s.links[p.link].carrierChanges })
+	maps.DeleteFunc(s.bindings, func(p linkAddr, _ mac) bool {
+		return before[p.link].carrierChanges != s.links[p.link].carrierChanges
+	})
 	s.reconcileBindings(now)
 	return nil
 }
@@ -124,8 +126,8 @@ func (s *speaker) noInterfaceReason() string {
 	return "no active interface is in its subnet"
 }
 
-// unusableReason says why an address must not be answered for, given the current interfaces, or returns "". An address on
-// loopback or another inactive interface is allowed, because a userspace proxy needs it there to listen on it.
+// unusableReason says why an address must not be answered for, given the current interfaces, or returns "". An address
+// on loopback or another inactive interface is allowed, because a userspace proxy needs it there to listen on it.
 func (s *speaker) unusableReason(a netip.Addr) string {
 	for _, l := range s.links {
 		if l.active && slices.Contains(l.addrs, a) {
@@ -133,7 +135,8 @@ func (s *speaker) unusableReason(a netip.Addr) string {
 		}
 		for _, p := range l.networks {
 			switch {
-			case p.Addr().BitLen()-p.Bits() < 2 || !p.Contains(a): // RFC 3021, RFC 6164: both addresses of a /31 or /127 are usable
+			case p.Addr().BitLen()-p.Bits() < 2 || !p.Contains(a):
+				// RFC 3021, RFC 6164: both addresses of a /31 or /127 are usable.
 			case a == p.Addr():
 				return fmt.Sprintf("is the first address of %s, on %s", p, l.name)
 			case a.Is4() && !p.Contains(a.Next()):
@@ -165,7 +168,8 @@ func (s *speaker) reconcileBindings(now time.Time) {
 			}
 		}
 		if silent[a] && !s.silent[a] {
-			s.log.Warn("announce: no interface answers for the address now", "address", a, "reason", cmp.Or(why, s.noInterfaceReason()))
+			s.log.Warn("announce: no interface answers for the address now",
+				"address", a, "reason", cmp.Or(why, s.noInterfaceReason()))
 		}
 	}
 	s.silent = silent
@@ -191,7 +195,8 @@ func (s *speaker) reconcileBindings(now time.Time) {
 	}
 	s.stats.Unjoined = missing
 	if why != nil {
-		s.log.Warn("announce: neighbours may not find some IPv6 addresses: their groups cannot be joined", "groups", missing, "error", why)
+		s.log.Warn("announce: neighbours may not find some IPv6 addresses: their groups cannot be joined",
+			"groups", missing, "error", why)
 	}
 
 	var fresh []linkAddr
@@ -233,10 +238,15 @@ func (s *speaker) sendDueRepeats(now time.Time) {
 func (s *speaker) sendAnnouncement(a announcement) {
 	from := s.bindings[a.linkAddr]
 	if a.addr.Is6() {
-		s.sendPacket(packet{a.link, multicastMAC(allNodes), true, encodeAdvertisement(flagOverride, from, a.addr, allNodes)})
+		s.sendPacket(packet{
+			a.link,
+			multicastMAC(allNodes),
+			true,
+			encodeAdvertisement(flagOverride, from, a.addr, allNodes),
+		})
 	} else {
-		// Some systems accept only requests, some only replies. Linux treats a reply as gratuitous only if its target MAC
-		// equals the sender's, and only gratuitous ARP replaces an entry that is less than a second old.
+		// Some systems accept only requests, some only replies. Linux treats a reply as gratuitous only if its target
+		// MAC equals the sender's, and only gratuitous ARP replaces an entry that is less than a second old.
 		s.sendPacket(packet{a.link, broadcastMAC, false, encodeARP(arpRequest, from, a.addr, mac{}, a.addr)})
 		s.sendPacket(packet{a.link, broadcastMAC, false, encodeARP(arpReply, from, a.addr, from, a.addr)})
 	}
@@ -287,7 +297,8 @@ func (s *speaker) reportConflict(m message, now time.Time) {
 	}
 	s.lastConflict[m.claimed] = now
 	c := Conflict{Addr: m.claimed, Interface: s.links[m.link].name, MAC: net.HardwareAddr(bytes.Clone(m.from[:]))}
-	s.log.Warn("announce: another machine claims the address too", "address", c.Addr, "interface", c.Interface, "mac", m.from)
+	s.log.Warn("announce: another machine claims the address too",
+		"address", c.Addr, "interface", c.Interface, "mac", m.from)
 	s.notify(c)
 }
 

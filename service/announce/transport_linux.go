@@ -16,11 +16,11 @@ import (
 	"github.com/clusterparts/clusterparts/internal/rtnetlink"
 )
 
-// socketTransport is the transport of one network namespace. Its packet sockets are not bound to an interface, so they cover
-// new interfaces and survive removed ones.
+// socketTransport is the transport of one network namespace. Its packet sockets are not bound to an interface, so they
+// cover new interfaces and survive removed ones.
 //
-// Solicitations are read from a packet socket. An ICMPv6 socket receives only packets for the kernel's own addresses and
-// groups, and would miss the unicast probes that neighbours send to the announced address.
+// Solicitations are read from a packet socket. An ICMPv6 socket receives only packets for the kernel's own addresses
+// and groups, and would miss the unicast probes that neighbours send to the announced address.
 type socketTransport struct {
 	arp, nd *socket.Conn
 	groups  *socket.Conn    // holds the group memberships, which the kernel reports by MLD; nil without IPv6
@@ -183,7 +183,10 @@ func (s *socketTransport) setMembership(opt int, group netip.Addr, link int) err
 	}
 	var set error
 	err = raw.Control(func(fd uintptr) {
-		set = unix.SetsockoptIPv6Mreq(int(fd), unix.IPPROTO_IPV6, opt, &unix.IPv6Mreq{Multiaddr: group.As16(), Interface: uint32(link)})
+		set = unix.SetsockoptIPv6Mreq(int(fd), unix.IPPROTO_IPV6, opt, &unix.IPv6Mreq{
+			Multiaddr: group.As16(),
+			Interface: uint32(link),
+		})
 	})
 	return errors.Join(err, os.NewSyscallError("setsockopt", set))
 }

@@ -13,39 +13,41 @@ import (
 	"sync"
 )
 
-// Access guards a route by what a request is and where it comes from. Unlike [Auth] it needs no consumers and gives no identity; a
-// route may have both. What is set is checked in the order of the fields, and the zero value admits all.
+// Access guards a route by what a request is and where it comes from. Unlike [Auth] it needs no consumers and gives no
+// identity; a route may have both. What is set is checked in the order of the fields, and the zero value admits all.
 type Access struct {
-	// HTTPSOnly redirects a request in plain text to port 443, with status 308. A trusted proxy's word on the scheme counts.
+	// HTTPSOnly redirects a request in plain text to port 443, with status 308. A trusted proxy's word on the scheme
+	// counts.
 	HTTPSOnly bool
 
 	Certificate *CertificateCheck
 
-	// A client whose address, behind trusted proxies, is in Deny gets 403. So does one that is not in Allow, unless that is empty.
+	// A client whose address, behind trusted proxies, is in Deny gets 403. So does one that is not in Allow, unless
+	// that is empty.
 	Deny, Allow []netip.Prefix
 
-	// InFlight is how many requests one address may have under way; more get 429. Routes with the same InFlightName count together.
-	// Default: no limit, and each route counts for itself.
+	// InFlight is how many requests one address may have under way; more get 429. Routes with the same InFlightName
+	// count together. Default: no limit, and each route counts for itself.
 	InFlight     int
 	InFlightName string
 
 	// Unlimited are the clients to which neither InFlight applies, nor those of Route.RateLimits that come before Auth.
 	Unlimited []netip.Prefix
 
-	// Passwords holds hashes, as in [Consumer], by user name. A request needs one of them by basic authentication, or gets 401. The
-	// backend does not get the header Authorization. An empty map that is not nil admits nobody.
+	// Passwords holds hashes, as in [Consumer], by user name. A request needs one of them by basic authentication, or
+	// gets 401. The backend does not get the header Authorization. An empty map that is not nil admits nobody.
 	Passwords map[string]string
 	Realm     string // as in [Auth]
 
 	External *ExternalAuth
 
-	// SatisfyAny admits a request that passes one of these, instead of all: the address is in Allow and not in Deny; Passwords;
-	// External.
+	// SatisfyAny admits a request that passes one of these, instead of all: the address is in Allow and not in Deny;
+	// Passwords; External.
 	SatisfyAny bool
 }
 
-// CertificateCheck asks for a client certificate that the listener has verified by its ClientCAs. A request without one gets 400.
-// It is meant for a listener with ClientOptional, which lets such a request come that far.
+// CertificateCheck asks for a client certificate that the listener has verified by its ClientCAs. A request without one
+// gets 400. It is meant for a listener with ClientOptional, which lets such a request come that far.
 type CertificateCheck struct {
 	Optional   bool // a client may have no certificate
 	Unverified bool // it may have one that fails the verification
@@ -53,8 +55,8 @@ type CertificateCheck struct {
 	// Intermediates is how many certificates may stand between the client's and an authority. Default: any number.
 	Intermediates int
 
-	// Subject is an expression in RE2 syntax that must be found in the certificate's subject, written as in RFC 2253. A request
-	// without such a certificate gets 403.
+	// Subject is an expression in RE2 syntax that must be found in the certificate's subject, written as in RFC 2253. A
+	// request without such a certificate gets 403.
 	Subject string
 
 	ErrorPage Template // a URL to redirect to with 302, instead of answering 400
@@ -85,7 +87,8 @@ func (c *compiler) compileAccess(spec *Access) *access {
 	}
 	defer c.prefixFaults(len(c.Faults), "Access", noIndex)
 	a := &access{Access: *spec, external: c.compileExternalAuth(spec.External)}
-	a.Deny, a.Allow, a.Unlimited = c.checkRanges("Deny", a.Deny), c.checkRanges("Allow", a.Allow), c.checkRanges("Unlimited", a.Unlimited)
+	a.Deny, a.Allow, a.Unlimited =
+		c.checkRanges("Deny", a.Deny), c.checkRanges("Allow", a.Allow), c.checkRanges("Unlimited", a.Unlimited)
 	a.Passwords, a.External = maps.Clone(a.Passwords), nil
 	checkQuantity(c, "InFlight", a.InFlight)
 	for _, user := range slices.Sorted(maps.Keys(a.Passwords)) {
@@ -216,7 +219,8 @@ func (a *access) checkCredentials(x *exchange) *refusal {
 		a.external.removeTrustedHeaders(x.request.Header)
 	} else if a.external != nil && (refused == nil || a.SatisfyAny) {
 		// A browser asks for a password only after 401, so that goes before the service's 403.
-		if answer := a.external.askService(x); answer == nil || answer.status != http.StatusForbidden || refused == nil {
+		answer := a.external.askService(x)
+		if answer == nil || answer.status != http.StatusForbidden || refused == nil {
 			refused = answer
 		}
 	}
@@ -251,7 +255,8 @@ func (a *access) removePassword(h http.Header) {
 
 type inFlightKey struct{ name, client string }
 
-// inFlightTable counts requests for Access.InFlight. It has an entry only while one is under way. The zero value is empty.
+// inFlightTable counts requests for Access.InFlight. It has an entry only while one is under way. The zero value is
+// empty.
 type inFlightTable struct {
 	mu     sync.Mutex
 	counts map[inFlightKey]int

@@ -17,7 +17,10 @@ import (
 
 // htpasswd was made by "openssl passwd" and "openssl sha1".
 var htpasswd = map[string]string{
-	"apache": "$apr1$rOs3Bud.$9Ma08qBZ36YBX.SyVAx2r/", "crypt": "$1$abc$Kb85XxsXB.VXinPhbS4431", "sha": "{SHA}GpHWL3ymc5liWkNopqtdSjuqYHM=", "empty": "$apr1$x$tMwYqBfQwi3FYAr0aJc8M/",
+	"apache": "$apr1$rOs3Bud.$9Ma08qBZ36YBX.SyVAx2r/",
+	"crypt":  "$1$abc$Kb85XxsXB.VXinPhbS4431",
+	"sha":    "{SHA}GpHWL3ymc5liWkNopqtdSjuqYHM=",
+	"empty":  "$apr1$x$tMwYqBfQwi3FYAr0aJc8M/",
 }
 
 func loginAs(user, password string) string {
@@ -41,15 +44,24 @@ func TestAccessByAddress(t *testing.T) {
 	inLab(t, func(l *lab) {
 		route := saying("in")
 		route.CORS = &gateway.CORS{Origins: []string{"*"}}
-		route.Access = &gateway.Access{Allow: parseRanges("::ffff:192.0.2.0/120", "2001:db8::/32"), Deny: parseRanges("192.0.2.128/25")}
+		route.Access = &gateway.Access{
+			Allow: parseRanges("::ffff:192.0.2.0/120", "2001:db8::/32"),
+			Deny:  parseRanges("192.0.2.128/25"),
+		}
 		l.serveBehindProxy(route)
 		for from, want := range map[string]string{
-			"192.0.2.1": "in", "::ffff:192.0.2.1": "in", "2001:db8::1": "in", "192.0.2.200": "403", "198.51.100.1": "403",
-			"192.0.2.1, 198.51.100.1": "403", "nonsense": "403",
+			"192.0.2.1":               "in",
+			"::ffff:192.0.2.1":        "in",
+			"2001:db8::1":             "in",
+			"192.0.2.200":             "403",
+			"198.51.100.1":            "403",
+			"192.0.2.1, 198.51.100.1": "403",
+			"nonsense":                "403",
 		} {
 			expect(l, from, l.get("/", "X-Forwarded-For: "+from).verdict(), want)
 		}
-		expect(l, "preflight", l.send("OPTIONS", "/", "", "Origin: http://a", "Access-Control-Request-Method: PUT").verdict(), "403")
+		expect(l, "preflight", l.send("OPTIONS", "/", "", "Origin: http://a",
+			"Access-Control-Request-Method: PUT").verdict(), "403")
 		l.client = l.newClient("stranger")
 		expect(l, "forged", l.get("/", "X-Forwarded-For: 192.0.2.1").verdict(), "403")
 	})
@@ -79,11 +91,17 @@ func TestHashesOfHtpasswd(t *testing.T) {
 				{Name: "nobody", Matches: under("/nobody"), Backends: to(backend.addr), Access: &gateway.Access{Passwords: map[string]string{}}},
 			},
 		})
-		for user, password := range map[string]string{"apache": "correct horse battery staple", "crypt": "pw", "sha": "pw", "empty": ""} {
+		for user, password := range map[string]string{
+			"apache": "correct horse battery staple",
+			"crypt":  "pw",
+			"sha":    "pw",
+			"empty":  "",
+		} {
 			expect(l, user, l.get("/", loginAs(user, password)).verdict(), "in")
 			expectHeaders(l, backend.last(l).Header, "Authorization: ", "X-Consumer: ")
 			expect(l, user+" with a wrong password", l.get("/", loginAs(user, password+"x")).verdict(), "401")
-			expect(l, "a stranger with the password of "+user, l.get("/", loginAs("stranger", password)).verdict(), "401")
+			expect(l, "a stranger with the password of "+user, l.get("/", loginAs("stranger", password)).verdict(),
+				"401")
 		}
 		expectHeaders(l, l.get("/").Header, `Www-Authenticate: Basic realm="office"`)
 		expect(l, "consumer", l.get("/auth", loginAs("crypt", "correct horse battery staple")).verdict(), "in")
@@ -97,14 +115,18 @@ func (l *lab) startAuthService() *gateway.ExternalAuth {
 	addr := l.startBackend("login", func(w http.ResponseWriter, r *http.Request) {
 		status := http.StatusUnauthorized
 		fmt.Sscan(r.Header.Get("Verdict"), &status)
-		w.Header().Set("X-User", fmt.Sprint(r.Method, " ", r.Host, r.RequestURI, " ", r.Header.Get("Asked"), " ", r.ContentLength))
+		w.Header().Set("X-User", fmt.Sprint(r.Method, " ", r.Host, r.RequestURI, " ", r.Header.Get("Asked"), " ",
+			r.ContentLength))
 		w.Header().Set("Set-Cookie", "session=new")
 		w.Header().Set("Www-Authenticate", "Bearer")
 		w.WriteHeader(status)
 	})
-	return &gateway.ExternalAuth{Headers: []string{"x-user", "X-Role"}, Backend: gateway.Backend{Addrs: []string{addr}, Rewrite: &gateway.Rewrite{
-		Host: "login", Target: "/check", Headers: &gateway.TemplateHeaders{"Asked": "$request_method $request_uri"},
-	}}}
+	return &gateway.ExternalAuth{
+		Headers: []string{"x-user", "X-Role"},
+		Backend: gateway.Backend{Addrs: []string{addr}, Rewrite: &gateway.Rewrite{
+			Host: "login", Target: "/check", Headers: &gateway.TemplateHeaders{"Asked": "$request_method $request_uri"},
+		}},
+	}
 }
 
 func TestExternalAuth(t *testing.T) {
@@ -113,17 +135,35 @@ func TestExternalAuth(t *testing.T) {
 		withPage, down := *auth, *auth
 		withPage.SignIn, down.Backend = "https://login/?rd=$escaped_request_uri", gateway.Backend{Service: "no/such"}
 		l.serve(gateway.Route{Name: "plain", Backends: to(backend.addr), Access: &gateway.Access{External: auth}},
-			gateway.Route{Name: "page", Matches: under("/page"), Backends: to(backend.addr), Access: &gateway.Access{External: &withPage}},
-			gateway.Route{Name: "down", Matches: under("/down"), Backends: to(backend.addr), Access: &gateway.Access{External: &down}})
-		for verdict, want := range map[string]string{"401": "401", "403": "403", "302": "500", "404": "500", "500": "500"} {
+			gateway.Route{
+				Name:     "page",
+				Matches:  under("/page"),
+				Backends: to(backend.addr),
+				Access:   &gateway.Access{External: &withPage},
+			},
+			gateway.Route{
+				Name:     "down",
+				Matches:  under("/down"),
+				Backends: to(backend.addr),
+				Access:   &gateway.Access{External: &down},
+			})
+		for verdict, want := range map[string]string{
+			"401": "401",
+			"403": "403",
+			"302": "500",
+			"404": "500",
+			"500": "500",
+		} {
 			expect(l, verdict, l.get("/", "Verdict: "+verdict).verdict(), want)
 		}
 		expectHeaders(l, l.get("/").Header, "Www-Authenticate: Bearer", "X-User: ")
-		expectHeaders(l, l.get("/page?a=1&b").Header, "Location: https://login/?rd=%2Fpage%3Fa%3D1%26b", "Set-Cookie: session=new")
+		expectHeaders(l, l.get("/page?a=1&b").Header, "Location: https://login/?rd=%2Fpage%3Fa%3D1%26b",
+			"Set-Cookie: session=new")
 		expect(l, "no service", l.get("/down", "Verdict: 200").verdict(), "500")
 		expect(l, "requests at the backend", backend.count(), 0)
 
-		r := l.send("POST", "/a?b", "body", "Verdict: 204", "X-Role: admin", "X_Role: admin", "X-User: root", "Asked: forged")
+		r := l.send("POST", "/a?b", "body", "Verdict: 204", "X-Role: admin", "X_Role: admin", "X-User: root",
+			"Asked: forged")
 		expectHeaders(l, r.Header, "Set-Cookie: session=new")
 		got := backend.last(l)
 		expectHeaders(l, got.Header, "X-User: GET login/check POST /a?b 0", "X-Role: ", "X_role: ")
@@ -183,15 +223,25 @@ func TestPrefixesOfCharactersAndPatterns(t *testing.T) {
 			route.Hosts = []string{host}
 			return route
 		}
-		l.serve(saying("root"), saying("/a", gateway.Match{Prefix: "/a"}), saying("/a/b", gateway.Match{Prefix: "/a/b"}),
+		l.serve(saying("root"), saying("/a", gateway.Match{Prefix: "/a"}),
+			saying("/a/b", gateway.Match{Prefix: "/a/b"}),
 			saying("^/adm", gateway.Match{Start: "/adm"}), saying("^/admin", gateway.Match{Start: "/admin"}),
 			saying("^/a/", gateway.Match{Start: "/a/"}), saying("^/a/b", gateway.Match{Start: "/a/b"}),
 			onHost("re", saying("first", gateway.Match{Pattern: "(?i)^/über/x$"})),
 			onHost("re", saying("second", gateway.Match{Pattern: "^/", Headers: []gateway.ValueMatch{{Name: "A"}}})))
 		for path, want := range map[string]string{
-			"/ad": "root", "/admx": "^/adm", "/admin.php": "^/admin", "/%61dmin/x": "^/admin", "/a": "/a", "/a/": "^/a/", "/a/b/c": "/a/b",
-			"/a/bc": "^/a/b", "http://re/%C3%9Cber/X": "first", "http://re//%C3%BCber%2Fx": "first", "http://re/%C3%BCber/x%0A": "first",
-			"http://re/%C3%BCber/xy": "second",
+			"/ad":                      "root",
+			"/admx":                    "^/adm",
+			"/admin.php":               "^/admin",
+			"/%61dmin/x":               "^/admin",
+			"/a":                       "/a",
+			"/a/":                      "^/a/",
+			"/a/b/c":                   "/a/b",
+			"/a/bc":                    "^/a/b",
+			"http://re/%C3%9Cber/X":    "first",
+			"http://re//%C3%BCber%2Fx": "first",
+			"http://re/%C3%BCber/x%0A": "first",
+			"http://re/%C3%BCber/xy":   "second",
 		} {
 			expect(l, path, l.get(path, "A: b").verdict(), want)
 		}
@@ -202,15 +252,22 @@ func TestTemplatesInRewritesAndRedirects(t *testing.T) {
 	inLab(t, func(l *lab) {
 		backend := l.startWitness("in")
 		rewriting := func(pattern string, target gateway.Template) gateway.Route {
-			return gateway.Route{Name: pattern, Matches: []gateway.Match{{Pattern: pattern}}, Backends: to(backend.addr),
-				Rewrite: &gateway.Rewrite{Target: target, Headers: &gateway.TemplateHeaders{"X-Group": "$1"}}}
+			return gateway.Route{
+				Name:     pattern,
+				Matches:  []gateway.Match{{Pattern: pattern}},
+				Backends: to(backend.addr),
+				Rewrite:  &gateway.Rewrite{Target: target, Headers: &gateway.TemplateHeaders{"X-Group": "$1"}},
+			}
 		}
 		l.serve(rewriting("^/app(/|$)(.*)", "/$2$is_args$args"), rewriting("^/static(.*)", "/files/$1"),
 			rewriting("^/q/(.*)", "index.php?page=${1}&h=$http_x_a$more_args"),
 			gateway.Route{Name: "moved", Redirect: &gateway.Redirect{URL: "https://new.$host$request_uri"}})
 		for path, want := range map[string]string{
-			"/app": "/", "/app/a/b?c=%20": "/a/b?c=%20", "/app/a%3Fb%20c%25%0D%23": "/a%3Fb%20c%25%0D%23", "/staticx?a": "/files/x",
-			"/q/a/b&admin=1?c": "/index.php?page=a/b%26admin%3D1&h=1%202&c",
+			"/app":                    "/",
+			"/app/a/b?c=%20":          "/a/b?c=%20",
+			"/app/a%3Fb%20c%25%0D%23": "/a%3Fb%20c%25%0D%23",
+			"/staticx?a":              "/files/x",
+			"/q/a/b&admin=1?c":        "/index.php?page=a/b%26admin%3D1&h=1%202&c",
 		} {
 			expect(l, path, l.get(path, "X-A: 1 2").verdict(), "in")
 			expect(l, path, backend.last(l).RequestURI, want)
@@ -245,7 +302,8 @@ func TestInvalidAccessAndTemplatesAreNamed(t *testing.T) {
 		"Matches[0]":                 {Matches: []gateway.Match{{Start: "/a", Prefix: "/a"}}},
 	} {
 		route.Name = "r"
-		if _, err := gateway.NewRoutes(gateway.Spec{Routes: []gateway.Route{route}}); err == nil || !strings.Contains(err.Error(), field+":") {
+		_, err := gateway.NewRoutes(gateway.Spec{Routes: []gateway.Route{route}})
+		if err == nil || !strings.Contains(err.Error(), field+":") {
 			t.Errorf("%s: %v", field, err)
 		}
 	}
@@ -284,8 +342,11 @@ func TestTrailersCannotPoseAsTheHeadersOfACheck(t *testing.T) {
 		})
 		guarded := route(gateway.Route{}, backend)
 		guarded.Access = &gateway.Access{
-			External:    &gateway.ExternalAuth{Backend: guarded.Backends[0], Headers: []string{"X-User"}},
-			Certificate: &gateway.CertificateCheck{Optional: true, Headers: gateway.TemplateHeaders{"Subject": "$ssl_client_s_dn"}},
+			External: &gateway.ExternalAuth{Backend: guarded.Backends[0], Headers: []string{"X-User"}},
+			Certificate: &gateway.CertificateCheck{
+				Optional: true,
+				Headers:  gateway.TemplateHeaders{"Subject": "$ssl_client_s_dn"},
+			},
 		}
 		l.serve(guarded)
 		request := must(http.NewRequest("POST", "http://shop.test/", io.MultiReader(strings.NewReader("upload"))))

@@ -23,8 +23,11 @@ func (a logAttrs) addText(key, value string) logAttrs {
 }
 
 // addOutcome adds what requests and streams have in common.
-func (a logAttrs) addOutcome(o outcome, state *routeState, backend *upstream, endpoint string, tries int, reason string) logAttrs {
-	a = append(a, slog.Int64("bytes_in", o.received), slog.Int64("bytes_out", o.sent), slog.Duration("duration", o.duration))
+func (a logAttrs) addOutcome(
+	o outcome, state *routeState, backend *upstream, endpoint string, tries int, reason string,
+) logAttrs {
+	a = append(a, slog.Int64("bytes_in", o.received), slog.Int64("bytes_out", o.sent),
+		slog.Duration("duration", o.duration))
 	if state != nil {
 		a = a.addText("route", state.name)
 	}
@@ -63,13 +66,15 @@ func (x *exchange) logRequest(o outcome) {
 		addText("target", target).addText("protocol", r.Proto)
 	attrs = append(attrs, slog.Int("status", o.status)).addText("grpc_status", x.response.grpcStatus).
 		addOutcome(o, x.state, x.backend, x.endpoint, x.tries, x.reason).addText("consumer", x.consumerName()).
-		addText("trace_id", traceID(firstValue(r.Header, "Traceparent"))).addText("request_id", firstValue(r.Header, "X-Request-Id")).
+		addText("trace_id", traceID(firstValue(r.Header, "Traceparent"))).addText("request_id",
+		firstValue(r.Header, "X-Request-Id")).
 		addText("referer", firstValue(r.Header, "Referer")).addText("user_agent", firstValue(r.Header, "User-Agent"))
 	x.gateway.writeAccessLog(x.start, "request", attrs)
 }
 
 func (s *stream) writeLog(o outcome, reason string) {
-	attrs := logAttrs{}.addText("client", s.client.String()).addText("protocol", string(s.protocol)).addText("listener", s.listener).
+	attrs := logAttrs{}.addText("client", s.client.String()).addText("protocol", string(s.protocol)).addText("listener",
+		s.listener).
 		addText("host", s.serverName).addOutcome(o, s.state, s.backend, s.endpoint, s.tries, reason)
 	s.gateway.writeAccessLog(s.start, "stream", attrs)
 }
@@ -85,17 +90,18 @@ func (s *logSampler) isDue() bool {
 // recordUnmatched leaves a trace even without an access log. Clients choose how many there are, so it is only a sample.
 func (g *Gateway) recordUnmatched(target string, client netip.Addr, reason string) {
 	if count := g.counters.unmatched.Add(1); g.unmatched.isDue() {
-		g.log.Info("no route taken", "target", target[:min(len(target), 256)], "client", client, "reason", reason, "count", count)
+		g.log.Info("no route taken", "target", target[:min(len(target), 256)], "client", client, "reason", reason,
+			"count", count)
 	}
 }
 
-// NewCombinedHandler returns a handler for Config.AccessLog that writes a line for each request in the combined log format of Apache
-// and nginx, with one call of w.Write at a time. It skips streams, which that format does not have.
+// NewCombinedHandler returns a handler for Config.AccessLog that writes a line for each request in the combined log
+// format of Apache and nginx, with one call of w.Write at a time. It skips streams, which that format does not have.
 //
-// Any other handler gets the messages "request" and "stream", with the time of their start and these attributes, unless they are
-// empty: client, method, host, target, protocol, listener, status, grpc_status, bytes_in, bytes_out, duration, route, backend, tries,
-// endpoint, error, consumer, trace_id, request_id, referer and user_agent. Status 499 means that the client left before the
-// answer.
+// Any other handler gets the messages "request" and "stream", with the time of their start and these attributes, unless
+// they are empty: client, method, host, target, protocol, listener, status, grpc_status, bytes_in, bytes_out, duration,
+// route, backend, tries, endpoint, error, consumer, trace_id, request_id, referer and user_agent. Status 499 means that
+// the client left before the answer.
 func NewCombinedHandler(w io.Writer) slog.Handler { return &combinedHandler{w: w} }
 
 type combinedHandler struct {

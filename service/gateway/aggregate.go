@@ -16,9 +16,10 @@ import (
 	"time"
 )
 
-// Aggregate sends a request to several backends at once, and answers with their JSON in one object. The route's Retry and Timeouts
-// apply to each part. Each gets the request's method and body, which must fit Limits.ReplayBytes; set Match.Method to allow only
-// GET. No header of a part's response is passed on, and the result says that it must not be cached, since a part might.
+// Aggregate sends a request to several backends at once, and answers with their JSON in one object. The route's Retry
+// and Timeouts apply to each part. Each gets the request's method and body, which must fit Limits.ReplayBytes; set
+// Match.Method to allow only GET. No header of a part's response is passed on, and the result says that it must not be
+// cached, since a part might.
 type Aggregate struct {
 	Parts    []Part
 	MaxBytes int64 // of each part's response; default 1 MiB
@@ -26,15 +27,16 @@ type Aggregate struct {
 
 // Part is one of the requests of an [Aggregate]. It fails unless its answer has status 200 to 299 and is JSON or empty.
 type Part struct {
-	// Key is the member of the result that gets the part's response. If it is empty, the response must be an object, and its members
-	// go into the result. Of two members with the same name, the later part's stays.
+	// Key is the member of the result that gets the part's response. If it is empty, the response must be an object,
+	// and its members go into the result. Of two members with the same name, the later part's stays.
 	Key string
 
 	Backend Backend       // its Rewrite says which path is asked for
 	Timeout time.Duration // with all retries; default: none
 
 	// Optional lets the request succeed without this part. Its member is then null, and [HeaderFailedParts] names it.
-	// If a required part fails, or all do, the client gets that part's status if it is 400 to 499, else one of 500 to 504.
+	// If a required part fails, or all do, the client gets that part's status if it is 400 to 499, else one of 500 to
+	// 504.
 	Optional bool
 }
 
@@ -118,13 +120,16 @@ func (a *aggregate) serve(x *exchange) *refusal {
 	return a.sendMerged(x, results, failures)
 }
 
-// statusCancelled marks the parts that are given up because another has failed. It is below 500, so their endpoints are not blamed.
+// statusCancelled marks the parts that are given up because another has failed. It is below 500, so their endpoints are
+// not blamed.
 const statusCancelled = 0
 
 // newPartCall asks for the whole JSON as it is, whatever the client would accept or has cached.
 func (x *exchange) newPartCall(p *part) (*call, *refusal) {
 	header := x.request.Header.Clone()
-	for _, name := range [...]string{"Accept-Encoding", "Expect", "Range", "If-Range", "If-None-Match", "If-Modified-Since"} {
+	for _, name := range [...]string{
+		"Accept-Encoding", "Expect", "Range", "If-Range", "If-None-Match", "If-Modified-Since",
+	} {
 		delete(header, name)
 	}
 	header["Accept"] = []string{"application/json"}
@@ -143,7 +148,9 @@ func (x *exchange) newPartCall(p *part) (*call, *refusal) {
 func (p *part) fetch(ctx context.Context, c *call, maxBytes int64) (jsonObject, *refusal) {
 	if p.timeout > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, p.timeout, &refusal{http.StatusGatewayTimeout, "its Timeout has passed"})
+		ctx, cancel = context.WithTimeoutCause(ctx, p.timeout, &refusal{
+			http.StatusGatewayTimeout, "its Timeout has passed",
+		})
 		defer cancel()
 	}
 	a, refused := c.sendWithRetries(ctx)

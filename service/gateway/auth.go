@@ -12,13 +12,16 @@ import (
 	"strings"
 )
 
-// Auth says who may use a route. A request must prove who it is in one of the ways that are set, or gets 401; it must then satisfy
-// all requirements, or gets 403. The backend gets the consumer's name in [HeaderConsumer], and no API key or password.
+// Auth says who may use a route. A request must prove who it is in one of the ways that are set, or gets 401; it must
+// then satisfy all requirements, or gets 403. The backend gets the consumer's name in [HeaderConsumer], and no API key
+// or password.
 //
-// Access is checked once for each request, so an upgraded connection outlives its credentials. A valid JWT needs no [Consumer]: to
-// revoke one before it expires, use Consumers or Authorize, and to limit all subjects, a limit of the route by consumer.
+// Access is checked once for each request, so an upgraded connection outlives its credentials. A valid JWT needs no
+// [Consumer]: to revoke one before it expires, use Consumers or Authorize, and to limit all subjects, a limit of the
+// route by consumer.
 type Auth struct {
-	// The ways. At least one of them or Authorize is required. Of several that a request has, the first in this order decides.
+	// The ways. At least one of them or Authorize is required. Of several that a request has, the first in this order
+	// decides.
 	JWT               *JWT   // a bearer token
 	Basic             bool   // the name and password of a [Consumer]
 	APIKeyHeader      string // the header that holds a consumer's key, such as "X-Api-Key"
@@ -28,12 +31,13 @@ type Auth struct {
 	Realm string // shown by browsers that ask for a password; default "restricted"
 
 	// The requirements.
-	Consumers []string            // it is one of these; default: any
-	Scopes    []string            // it has all of these
-	Claims    map[string][]string // for each of these claims, its JWT has one of the values; "a.b" is member b of claim a
+	Consumers []string // it is one of these; default: any
+	Scopes    []string // it has all of these
+	// For each of these claims, its JWT has one of the values; "a.b" is member b of claim a.
+	Claims map[string][]string
 
-	// Authorize has the last word, for example by asking another service. It gets the request without its body, and must not change
-	// it. An error gives 503. It is called concurrently.
+	// Authorize has the last word, for example by asking another service. It gets the request without its body, and
+	// must not change it. An error gives 503. It is called concurrently.
 	Authorize func(r *http.Request, who Identity) (Decision, error)
 }
 
@@ -50,11 +54,12 @@ type Decision struct {
 	Allow  bool
 	Status int // of a denial, 300 to 599; default 403
 
-	// Header is set in the request if it is allowed, and else in the response. Name each header that backends trust, if need be
-	// without values: one that is not named stays as the client has sent it.
+	// Header is set in the request if it is allowed, and else in the response. Name each header that backends trust, if
+	// need be without values: one that is not named stays as the client has sent it.
 	Header http.Header
 
-	// ResponseHeader is added to the response, whether the request is allowed or not: Set-Cookie, for one, to renew a session.
+	// ResponseHeader is added to the response, whether the request is allowed or not: Set-Cookie, for one, to renew a
+	// session.
 	ResponseHeader http.Header
 
 	Consumer string // whom an allowed request is limited and metered as; default: Identity.Consumer
@@ -91,7 +96,8 @@ func (c *compiler) compileAuth(spec *Auth) *auth {
 	}
 	defer c.prefixFaults(len(c.Faults), "Auth", noIndex)
 	a := &auth{Auth: *spec, jwt: c.compileJWT(spec.JWT)}
-	a.JWT, a.Consumers, a.Scopes, a.Claims = nil, slices.Clone(a.Consumers), slices.Clone(a.Scopes), map[string][]string{}
+	a.JWT, a.Consumers, a.Scopes, a.Claims =
+		nil, slices.Clone(a.Consumers), slices.Clone(a.Scopes), map[string][]string{}
 	for _, name := range slices.Sorted(maps.Keys(spec.Claims)) {
 		a.Claims[name] = slices.Clone(spec.Claims[name])
 		if len(a.Claims[name]) == 0 || a.jwt == nil {
@@ -107,7 +113,12 @@ func (c *compiler) compileAuth(spec *Auth) *auth {
 	if !isHeaderValue(a.Realm) {
 		c.Add("Realm", "must not contain control characters")
 	}
-	for i, isSet := range [...]bool{a.jwt != nil, a.Basic, a.APIKeyHeader != "" || a.APIKeyQuery != "", a.ClientCertificate} {
+	for i, isSet := range [...]bool{
+		a.jwt != nil,
+		a.Basic,
+		a.APIKeyHeader != "" || a.APIKeyQuery != "",
+		a.ClientCertificate,
+	} {
 		if scheme := [...]string{"Bearer", "Basic", "ApiKey", "Certificate"}[i]; isSet {
 			a.challenges = append(a.challenges, scheme+" realm="+strconv.Quote(cmp.Or(a.Realm, "restricted")))
 		}
@@ -127,7 +138,8 @@ func (a *auth) checkAccess(x *exchange) ([]limit, *refusal) {
 				return nil, refusalOfContext(x.ctx)
 			}
 			for i, challenge := range a.challenges {
-				if i == 0 && a.jwt != nil && hasBearerToken(x.request) { // RFC 6750 section 3.1; clients then get a new one
+				if i == 0 && a.jwt != nil && hasBearerToken(x.request) {
+					// RFC 6750 section 3.1; clients then get a new one.
 					challenge += `, error="invalid_token"`
 				}
 				x.response.addHeader("Www-Authenticate", challenge)
@@ -230,7 +242,8 @@ func queryWithout(query string, names ...string) string {
 
 // setsHeader accepts a nil receiver, as does removesHeader.
 func (a *auth) setsHeader(name string) bool {
-	return a != nil && (name == HeaderConsumer || a.jwt != nil && a.jwt.claimOfHeader[name] != "" || a.mayBeDecided(name))
+	return a != nil && (name == HeaderConsumer || a.jwt != nil && a.jwt.claimOfHeader[name] != "" ||
+		a.mayBeDecided(name))
 }
 
 func (a *auth) mayBeDecided(name string) bool {
@@ -248,13 +261,16 @@ func (a *auth) checkRequirements(x *exchange, who *Identity) *refusal {
 	for _, scope := range a.Scopes {
 		if !slices.Contains(who.Scopes, scope) {
 			if who.Claims != nil { // RFC 6750 section 3.1; with JWT, the first challenge is that for a token
-				x.response.addHeader("Www-Authenticate", a.challenges[0]+`, error="insufficient_scope", scope=`+strconv.Quote(strings.Join(a.Scopes, " ")))
+				x.response.addHeader("Www-Authenticate",
+					a.challenges[0]+`, error="insufficient_scope", scope=`+strconv.Quote(strings.Join(a.Scopes, " ")))
 			}
 			return &refusal{http.StatusForbidden, "the scope " + scope + " is missing"}
 		}
 	}
 	for name, wanted := range a.Claims {
-		if !slices.ContainsFunc(claimValues(who.Claims, name), func(value string) bool { return slices.Contains(wanted, value) }) {
+		if !slices.ContainsFunc(claimValues(who.Claims, name), func(value string) bool {
+			return slices.Contains(wanted, value)
+		}) {
 			return &refusal{http.StatusForbidden, "the claim " + name + " does not fit"}
 		}
 	}
@@ -276,7 +292,9 @@ func (a *auth) askAuthorizer(x *exchange, who *Identity) *refusal {
 		for name, values := range decision.Header {
 			name = http.CanonicalHeaderKey(name)
 			if isDecidableHeader(name) {
-				dropHeaders(r.Header, func(other string) bool { return isDisguised(other, func(s string) bool { return s == name }) })
+				dropHeaders(r.Header, func(other string) bool {
+					return isDisguised(other, func(s string) bool { return s == name })
+				})
 				r.Header[name] = slices.Clone(values)
 			}
 		}

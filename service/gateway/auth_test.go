@@ -41,18 +41,32 @@ func TestAPIKeyNamesTheConsumerAndGoesNoFurther(t *testing.T) {
 		var log logBook
 		web := l.startWitness("web")
 		spec := gateway.Spec{
-			Consumers: []gateway.Consumer{{Name: "ann", APIKeys: []string{"secret1", fmt.Sprintf("sha256:%x", sha256.Sum256([]byte("secret2")))}}},
+			Consumers: []gateway.Consumer{
+				{Name: "ann", APIKeys: []string{"secret1", fmt.Sprintf("sha256:%x", sha256.Sum256([]byte("secret2")))}},
+			},
 			Routes: []gateway.Route{{
-				Name: "r", Backends: to(web.addr), Auth: &gateway.Auth{APIKeyHeader: "x-api-key", APIKeyQuery: "key"}, MaxRequestBody: 1,
+				Name:           "r",
+				Backends:       to(web.addr),
+				Auth:           &gateway.Auth{APIKeyHeader: "x-api-key", APIKeyQuery: "key"},
+				MaxRequestBody: 1,
 			}, {Name: "public", Matches: under("/public"), Backends: to(web.addr)}},
 		}
 		l.open(gateway.Config{AccessLog: log.newLogger()}, spec)
-		for _, request := range [][2]string{{"/?a&b", "X-Api-Key: secret1"}, {"/?a&key=secret2&b", "X-Consumer: root"}, {"/?k%65y=secret1&a&key=x&b", "A: b"}} {
+		for _, request := range [][2]string{
+			{"/?a&b", "X-Api-Key: secret1"},
+			{"/?a&key=secret2&b", "X-Consumer: root"},
+			{"/?k%65y=secret1&a&key=x&b", "A: b"},
+		} {
 			expect(l, request[0], l.get(request[0], request[1]).verdict(), "web")
 			expect(l, "target at the backend", web.last(l).RequestURI, "/?a&b")
 			expectHeaders(l, web.last(l).Header, "X-Api-Key: ", "X-Consumer: ann")
 		}
-		for _, header := range []string{"X-Api-Key: ", "X-Api-Key: secret", "X-Api-Key: " + spec.Consumers[0].APIKeys[1], "X-Consumer: ann"} {
+		for _, header := range []string{
+			"X-Api-Key: ",
+			"X-Api-Key: secret",
+			"X-Api-Key: " + spec.Consumers[0].APIKeys[1],
+			"X-Consumer: ann",
+		} {
 			expect(l, header, l.get("/", header).verdict(), "401")
 		}
 		expect(l, "refused before Auth", l.send("POST", "/?key=secret1", "too long").verdict(), "413")
@@ -70,13 +84,21 @@ func TestPasswordIsThatOfTheUserAndTheCurrentRoutes(t *testing.T) {
 	inLab(t, func(l *lab) {
 		web := l.startWitness("web")
 		spec := gateway.Spec{
-			Consumers: []gateway.Consumer{{Name: "ann", PasswordHash: hashPassword("a:1")}, {Name: "bob", PasswordHash: hashPassword("b")}, {Name: "keys"}},
-			Routes:    []gateway.Route{{Name: "r", Backends: to(web.addr), Auth: &gateway.Auth{Basic: true, Realm: `the "shop"`}}},
+			Consumers: []gateway.Consumer{
+				{Name: "ann", PasswordHash: hashPassword("a:1")},
+				{Name: "bob", PasswordHash: hashPassword("b")},
+				{Name: "keys"},
+			},
+			Routes: []gateway.Route{
+				{Name: "r", Backends: to(web.addr), Auth: &gateway.Auth{Basic: true, Realm: `the "shop"`}},
+			},
 		}
 		l.open(gateway.Config{}, spec)
 		expect(l, "right", l.listVerdicts(2, "/", basicHeader("ann", "a:1")), "web web")
 		expectHeaders(l, web.last(l).Header, "Authorization: ", "X-Consumer: ann")
-		for _, wrong := range [][2]string{{"ann", "b"}, {"ann", ""}, {"bob", "a:1"}, {"nobody", "b"}, {"keys", "b"}, {"keys", ""}, {"", ""}} {
+		for _, wrong := range [][2]string{
+			{"ann", "b"}, {"ann", ""}, {"bob", "a:1"}, {"nobody", "b"}, {"keys", "b"}, {"keys", ""}, {"", ""},
+		} {
 			expect(l, fmt.Sprint(wrong), l.listVerdicts(2, "/", basicHeader(wrong[0], wrong[1])), "401 401")
 		}
 		expectHeaders(l, l.get("/").Header, `Www-Authenticate: Basic realm="the \"shop\""`)
@@ -108,8 +130,11 @@ func TestClientCertificateNamesTheConsumerOnlyIfItIsVerified(t *testing.T) {
 		})
 		verdictWith := func(path string, certificates []tls.Certificate) string {
 			l.client = &http.Client{Transport: &http.Transport{
-				DialContext:     func(context.Context, string, string) (net.Conn, error) { return l.dial("client", "443") },
-				TLSClientConfig: &tls.Config{RootCAs: trusted.Pool(), Certificates: certificates}, DisableKeepAlives: true,
+				DialContext: func(context.Context, string, string) (net.Conn, error) {
+					return l.dial("client", "443")
+				},
+				TLSClientConfig:   &tls.Config{RootCAs: trusted.Pool(), Certificates: certificates},
+				DisableKeepAlives: true,
 			}}
 			return l.get("https://shop.test" + path).verdict()
 		}
@@ -130,12 +155,19 @@ func tellIdentity(w http.ResponseWriter, r *http.Request) {
 func TestRouteAdmitsOnlyItsConsumersWithItsScopes(t *testing.T) {
 	inLab(t, func(l *lab) {
 		consumers, handler := withKeys("ann", "bob", "eve"), http.HandlerFunc(tellIdentity)
-		consumers[0].Scopes, consumers[1].Scopes, consumers[2].Scopes = []string{"write", "read"}, []string{"read"}, []string{"read", "write"}
+		consumers[0].Scopes = []string{"write", "read"}
+		consumers[1].Scopes = []string{"read"}
+		consumers[2].Scopes = []string{"read", "write"}
 		l.open(gateway.Config{}, gateway.Spec{Consumers: consumers, Routes: []gateway.Route{
 			{Name: "r", Handler: handler, Auth: &gateway.Auth{APIKeyHeader: "Key", Consumers: []string{"ann", "bob"}, Scopes: []string{"read", "write"}}},
 			{Name: "public", Matches: under("/public"), Handler: handler},
 		}})
-		for key, want := range map[string]string{"ann": "ann [write read] true", "bob": "403", "eve": "403", "other": "401"} {
+		for key, want := range map[string]string{
+			"ann":   "ann [write read] true",
+			"bob":   "403",
+			"eve":   "403",
+			"other": "401",
+		} {
 			expect(l, key, l.get("/", "Key: "+key).verdict(), want)
 		}
 		expect(l, "without Auth", l.get("/public", "Key: ann").verdict(), " [] false")
@@ -146,7 +178,8 @@ func TestAuthorizeHasTheLastWord(t *testing.T) {
 	inLab(t, func(l *lab) {
 		web := l.startWitness("web")
 		authorize := func(r *http.Request, who gateway.Identity) (gateway.Decision, error) {
-			expect(l, "what Authorize sees", fmt.Sprint(who.Consumer, " ", who.Addr, must(io.ReadAll(r.Body))), fmt.Sprint("ann ", l.net.Host("client").Addr(), []byte{}))
+			expect(l, "what Authorize sees", fmt.Sprint(who.Consumer, " ", who.Addr, must(io.ReadAll(r.Body))),
+				fmt.Sprint("ann ", l.net.Host("client").Addr(), []byte{}))
 			switch r.URL.Path {
 			case "/allow":
 				header := http.Header{"x-role": {"user"}, "Key": {"the backend's"}, "Content-Length": {"1"}}
@@ -164,7 +197,10 @@ func TestAuthorizeHasTheLastWord(t *testing.T) {
 			return gateway.Decision{Status: http.StatusOK}, nil
 		}
 		l.open(gateway.Config{}, gateway.Spec{Consumers: withKeys("ann"), Routes: []gateway.Route{{
-			Name: "r", Backends: to(web.addr), Auth: &gateway.Auth{APIKeyHeader: "Key", Authorize: authorize}, Timeouts: gateway.Timeouts{Request: time.Second},
+			Name:     "r",
+			Backends: to(web.addr),
+			Auth:     &gateway.Auth{APIKeyHeader: "Key", Authorize: authorize},
+			Timeouts: gateway.Timeouts{Request: time.Second},
 		}}})
 		for path, want := range map[string]int{"/deny": 403, "/login": 302, "/fail": 503, "/panic": 500, "/hang": 504} {
 			expect(l, path, l.get(path, "Key: ann").text, http.StatusText(want)+"\n")
@@ -181,11 +217,18 @@ func TestAuthorizeHasTheLastWord(t *testing.T) {
 func TestDecisionRenewsASession(t *testing.T) {
 	inLab(t, func(l *lab) {
 		renew := func(r *http.Request, _ gateway.Identity) (gateway.Decision, error) {
-			return gateway.Decision{Allow: r.URL.Path == "/", ResponseHeader: http.Header{"set-cookie": {"a=1", "b=2"}, "Content-Length": {"9"}}}, nil
+			return gateway.Decision{
+				Allow:          r.URL.Path == "/",
+				ResponseHeader: http.Header{"set-cookie": {"a=1", "b=2"}, "Content-Length": {"9"}},
+			}, nil
 		}
-		l.serve(gateway.Route{Name: "all", Auth: &gateway.Auth{Authorize: renew}, Backends: to(l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
-			w.Header().Set("Set-Cookie", "own="+r.Header.Get("Set-Cookie"))
-		}))})
+		l.serve(gateway.Route{
+			Name: "all",
+			Auth: &gateway.Auth{Authorize: renew},
+			Backends: to(l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
+				w.Header().Set("Set-Cookie", "own="+r.Header.Get("Set-Cookie"))
+			})),
+		})
 		expectHeaders(l, l.get("/").Header, "Set-Cookie: own=|a=1|b=2", "Content-Length: 0")
 		expectHeaders(l, l.get("/denied").Header, "Set-Cookie: a=1|b=2")
 	})

@@ -12,25 +12,25 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Backend is where requests go: a port of a service, or fixed addresses. Backends that differ only in Weight, headers, Rewrite
-// and FastCGI share their endpoints' connections, load and health, across routes and from one Routes to the next. A change of any other field,
-// even one more of Addrs, makes a new backend: it starts afresh, and the upgraded connections of the old one get Limits.Drain.
-// Endpoints that come and go therefore belong in a service.
+// Backend is where requests go: a port of a service, or fixed addresses. Backends that differ only in Weight, headers,
+// Rewrite and FastCGI share their endpoints' connections, load and health, across routes and from one Routes to the
+// next. A change of any other field, even one more of Addrs, makes a new backend: it starts afresh, and the upgraded
+// connections of the old one get Limits.Drain. Endpoints that come and go therefore belong in a service.
 type Backend struct {
-	// Service is the key, "namespace/name", of a service that the gateway gets through [Gateway.Follow]. Requests go straight to
-	// its endpoints, and get 503 while it has none. An ExternalName is not followed.
+	// Service is the key, "namespace/name", of a service that the gateway gets through [Gateway.Follow]. Requests go
+	// straight to its endpoints, and get 503 while it has none. An ExternalName is not followed.
 	Service  string
 	Port     uint16 // the service's port; default: the one called PortName, or else its only port
 	PortName string
 
 	Addrs []string // "host:port" of each endpoint, instead of Service; a name is resolved for each new connection
 
-	// Invalid is the reason why this backend cannot be used, instead of Service and Addrs. Its share of requests gets 500, and its
-	// share of connections is closed. The reason is logged, and not sent.
+	// Invalid is the reason why this backend cannot be used, instead of Service and Addrs. Its share of requests gets
+	// 500, and its share of connections is closed. The reason is logged, and not sent.
 	Invalid string
 
-	// Weight is the backend's part of the route's requests, 0 to 1,000,000. If all are 0, they are equal; otherwise 0 gets nothing,
-	// not even the sessions of a StickyCookie, while its checks and upgraded connections go on.
+	// Weight is the backend's part of the route's requests, 0 to 1,000,000. If all are 0, they are equal; otherwise 0
+	// gets nothing, not even the sessions of a StickyCookie, while its checks and upgraded connections go on.
 	Weight int
 
 	Protocol BackendProtocol
@@ -45,8 +45,9 @@ type Backend struct {
 	Rewrite                         *Rewrite
 }
 
-// BackendProtocol is the version of HTTP that the gateway speaks to a backend. By default it is HTTP/2 for gRPC requests and for
-// service ports whose AppProtocol is "kubernetes.io/h2c", "h2c", "http2" or "grpc", and else HTTP/1.1. Upgrades always use HTTP/1.1.
+// BackendProtocol is the version of HTTP that the gateway speaks to a backend. By default it is HTTP/2 for gRPC
+// requests and for service ports whose AppProtocol is "kubernetes.io/h2c", "h2c", "http2" or "grpc", and else HTTP/1.1.
+// Upgrades always use HTTP/1.1.
 type BackendProtocol string
 
 // The protocols to backends.
@@ -90,7 +91,8 @@ type servicePort struct {
 	port              uint16
 }
 
-// upstreamKey is equal for backends that share their endpoints. It is small, since a reload hashes one for each backend.
+// upstreamKey is equal for backends that share their endpoints. It is small, since a reload hashes one for each
+// backend.
 type upstreamKey struct {
 	servicePort
 	settings unique.Handle[comparableSettings]
@@ -144,7 +146,8 @@ func (s *upstreamSpec) portOf(service *clusterparts.Service) *clusterparts.Servi
 	var found *clusterparts.ServicePort
 	for i := range service.Ports {
 		p := &service.Ports[i]
-		if cmp.Or(p.Protocol, clusterparts.TCP) != protocol || s.port != 0 && p.Port != s.port || s.portName != "" && p.Name != s.portName {
+		if cmp.Or(p.Protocol, clusterparts.TCP) != protocol || s.port != 0 && p.Port != s.port ||
+			s.portName != "" && p.Name != s.portName {
 			continue
 		}
 		if found != nil {
@@ -169,10 +172,13 @@ func (c *compiler) compileFallback(spec *Route) *backend {
 
 func (c *compiler) compileStreamBackends(specs []Backend, isUDP bool) backendSet {
 	return c.compileBackendList(specs, func(spec *Backend) backend {
-		if spec.RequestHeaders != nil || spec.ResponseHeaders != nil || spec.Rewrite != nil || spec.Protocol != "" || spec.FastCGI != nil {
+		if spec.RequestHeaders != nil || spec.ResponseHeaders != nil || spec.Rewrite != nil || spec.Protocol != "" ||
+			spec.FastCGI != nil {
 			c.Add("", "Protocol, FastCGI, headers and Rewrite are for HTTP routes only")
 		}
-		if b := spec.Balance; b != nil && (b.HashBy.Header != "" || b.HashBy.Cookie != "" || b.HashBy.Consumer || b.HashBy.Template != "") {
+		b := spec.Balance
+		if b != nil && (b.HashBy.Header != "" || b.HashBy.Cookie != "" || b.HashBy.Consumer ||
+			b.HashBy.Template != "") {
 			c.Add("Balance.HashBy", "a stream has only an Address")
 		}
 		if isUDP && (spec.TLS != nil || spec.Check != nil && spec.Check.Port == 0) {
@@ -216,7 +222,8 @@ func (c *compiler) compileBackend(spec *Backend, matches []Match, isUDP bool) ba
 		if !spec.isPlain() || isUDP {
 			settings = c.compileSettings(spec, isUDP)
 		}
-		c.lastBackend, c.lastUpstream = spec, c.numberUpstream(servicePort{spec.Service, spec.PortName, spec.Port}, settings)
+		c.lastBackend, c.lastUpstream = spec, c.numberUpstream(servicePort{spec.Service, spec.PortName, spec.Port},
+			settings)
 		if isUDP {
 			c.lastBackend = nil
 		}
@@ -229,12 +236,14 @@ func (c *compiler) compileBackend(spec *Backend, matches []Match, isUDP bool) ba
 func (b *Backend) hasSameUpstream(o *Backend) bool {
 	return b.Service == o.Service && b.Port == o.Port && b.PortName == o.PortName && slices.Equal(b.Addrs, o.Addrs) &&
 		b.Invalid == o.Invalid &&
-		b.Protocol == o.Protocol && b.TLS == o.TLS && b.Balance == o.Balance && b.Check == o.Check && b.Ejection == o.Ejection
+		b.Protocol == o.Protocol && b.TLS == o.TLS && b.Balance == o.Balance && b.Check == o.Check &&
+		b.Ejection == o.Ejection
 }
 
 // isPlain reports whether its service and port alone say which upstream a backend has.
 func (b *Backend) isPlain() bool {
-	return b.Addrs == nil && b.Invalid == "" && b.Protocol == "" && b.TLS == nil && b.Balance == nil && b.Check == nil && b.Ejection == nil
+	return b.Addrs == nil && b.Invalid == "" && b.Protocol == "" && b.TLS == nil && b.Balance == nil &&
+		b.Check == nil && b.Ejection == nil
 }
 
 func (c *compiler) compileSettings(spec *Backend, isUDP bool) *upstreamSettings {
@@ -243,8 +252,13 @@ func (c *compiler) compileSettings(spec *Backend, isUDP bool) *upstreamSettings 
 	}
 	s := &upstreamSettings{
 		comparableSettings: comparableSettings{
-			addrs: strings.Join(spec.Addrs, " "), invalid: spec.Invalid, isUDP: isUDP, protocol: spec.Protocol,
-			balance: c.compileBalance(spec.Balance), check: c.compileHealthCheck(spec.Check), ejection: c.compileEjection(spec.Ejection),
+			addrs:    strings.Join(spec.Addrs, " "),
+			invalid:  spec.Invalid,
+			isUDP:    isUDP,
+			protocol: spec.Protocol,
+			balance:  c.compileBalance(spec.Balance),
+			check:    c.compileHealthCheck(spec.Check),
+			ejection: c.compileEjection(spec.Ejection),
 		},
 		tls: c.compileBackendTLS(spec.TLS),
 	}

@@ -10,8 +10,16 @@ func TestBackendsGetTheirWeightsShares(t *testing.T) {
 	inLab(t, func(l *lab) {
 		addrs := l.startNamed("a", "b", "c")
 		l.serve(gateway.Route{Name: "weights", Backends: []gateway.Backend{
-			{Addrs: addrs[:1], Weight: 6}, {Addrs: addrs[1:2]}, {Addrs: addrs[2:], Weight: 2}, {Invalid: "secret", Weight: 1}, {Service: "no/such", Weight: 1},
-		}}, gateway.Route{Name: "equal", Matches: under("/equal"), Backends: []gateway.Backend{{Addrs: addrs[:1]}, {Addrs: addrs[1:]}}})
+			{Addrs: addrs[:1], Weight: 6},
+			{Addrs: addrs[1:2]},
+			{Addrs: addrs[2:], Weight: 2},
+			{Invalid: "secret", Weight: 1},
+			{Service: "no/such", Weight: 1},
+		}}, gateway.Route{
+			Name:     "equal",
+			Matches:  under("/equal"),
+			Backends: []gateway.Backend{{Addrs: addrs[:1]}, {Addrs: addrs[1:]}},
+		})
 		counts := l.tallyVerdicts(1000, "/")
 		for verdict, chance := range map[string]float64{"a": 0.6, "c": 0.2, "500": 0.1, "503": 0.1} {
 			expectShare(l, verdict, counts[verdict], 1000, chance)
@@ -25,10 +33,15 @@ func TestCanaryByHeaderOrCookieAndThenASwitch(t *testing.T) {
 	inLab(t, func(l *lab) {
 		addrs := l.startNamed("blue", "green")
 		split := func(blue, green int) gateway.Route {
-			return gateway.Route{Name: "all", Backends: []gateway.Backend{{Addrs: addrs[:1], Weight: blue}, {Addrs: addrs[1:], Weight: green}}}
+			return gateway.Route{
+				Name:     "all",
+				Backends: []gateway.Backend{{Addrs: addrs[:1], Weight: blue}, {Addrs: addrs[1:], Weight: green}},
+			}
 		}
 		l.serve(split(1, 0), gateway.Route{
-			Name: "canary", Backends: to(addrs[1]), Matches: []gateway.Match{{Headers: valueIs("Canary", "yes")}, {Cookies: valueIs("canary", "yes")}},
+			Name:     "canary",
+			Backends: to(addrs[1]),
+			Matches:  []gateway.Match{{Headers: valueIs("Canary", "yes")}, {Cookies: valueIs("canary", "yes")}},
 		})
 		expect(l, "others", l.tallyVerdicts(30, "/", "Canary: no")["blue"], 30)
 		expect(l, "by header", l.get("/", "Canary: yes").verdict(), "green")

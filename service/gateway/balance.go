@@ -10,27 +10,31 @@ import (
 	"time"
 )
 
-// Balance is how a backend's endpoint is chosen for a request or connection. All algorithms respect the endpoints' weights.
+// Balance is how a backend's endpoint is chosen for a request or connection. All algorithms respect the endpoints'
+// weights.
 type Balance struct {
 	Algorithm Algorithm // default: ConsistentHash if HashBy is set, else LeastRequests
 
 	// HashBy is what ConsistentHash keeps together. A request that lacks it is balanced by LeastRequests.
 	HashBy RequestKey
 
-	// HashLoad bounds an endpoint's requests in flight under ConsistentHash to this multiple of its fair part, and at least 8; the
-	// excess goes to each key's next endpoint. At least 1; default 1.25.
+	// HashLoad bounds an endpoint's requests in flight under ConsistentHash to this multiple of its fair part, and at
+	// least 8; the excess goes to each key's next endpoint. At least 1; default 1.25.
 	HashLoad float64
 
 	// HashSubset spreads the requests of a key at random over its first so many endpoints, 0 to 100. Default 1.
 	HashSubset int
 
-	// ZoneFirst uses only endpoints in Config.Zone, as long as one of them is healthy, below MaxInFlight and not yet tried.
+	// ZoneFirst uses only endpoints in Config.Zone, as long as one of them is healthy, below MaxInFlight and not yet
+	// tried.
 	ZoneFirst bool
 
-	// SlowStart is the time over which a new or recovered endpoint's part grows from a tenth to the whole. Default: none.
+	// SlowStart is the time over which a new or recovered endpoint's part grows from a tenth to the whole. Default:
+	// none.
 	SlowStart time.Duration
 
-	// MaxInFlight limits the requests and connections of each endpoint. If all are full, the answer is 503. Default: no limit.
+	// MaxInFlight limits the requests and connections of each endpoint. If all are full, the answer is 503. Default: no
+	// limit.
 	MaxInFlight int
 }
 
@@ -39,9 +43,10 @@ type Algorithm string
 
 // The algorithms.
 const (
-	LeastRequests  Algorithm = "LeastRequests"  // of two random endpoints, the one with fewer requests in flight
-	RoundRobin     Algorithm = "RoundRobin"     // in turn
-	ConsistentHash Algorithm = "ConsistentHash" // by key, the same on all gateways; a change moves only the keys that it must
+	LeastRequests Algorithm = "LeastRequests" // of two random endpoints, the one with fewer requests in flight
+	RoundRobin    Algorithm = "RoundRobin"    // in turn
+	// By key, the same on all gateways; a change moves only the keys that it must.
+	ConsistentHash Algorithm = "ConsistentHash"
 )
 
 func (c *compiler) compileBalance(spec *Balance) Balance {
@@ -95,8 +100,8 @@ type member struct {
 	since time.Time
 }
 
-// publishUsable rebuilds the set after a change of endpoints or health. It needs u.mu. Ejected endpoints are the last resort, since
-// a request that has failed everywhere else loses nothing by trying them.
+// publishUsable rebuilds the set after a change of endpoints or health. It needs u.mu. Ejected endpoints are the last
+// resort, since a request that has failed everywhere else loses nothing by trying them.
 func (u *upstream) publishUsable() {
 	const near, healthy, ejected = 0, 1, 2
 	var groups [3][]member
@@ -152,7 +157,8 @@ func greatestCommonDivisor(a, b uint64) uint64 {
 	return a
 }
 
-// acquireEndpoint chooses an endpoint that is not in tried, and counts a request for it. key is the hash for ConsistentHash, or 0.
+// acquireEndpoint chooses an endpoint that is not in tried, and counts a request for it. key is the hash for
+// ConsistentHash, or 0.
 func (u *upstream) acquireEndpoint(key uint64, tried []*endpoint) (*endpoint, *refusal) {
 	set := u.usable.Load()
 	for i := range set.tiers {
@@ -160,7 +166,8 @@ func (u *upstream) acquireEndpoint(key uint64, tried []*endpoint) (*endpoint, *r
 		if e := u.chooseIn(t, key, tried); e != nil && !slices.Contains(tried, e) && e.tryAcquire() {
 			return e, nil
 		}
-		for e := t.leastLoaded(tried); e != nil; e = t.leastLoaded(tried) { // another request may be first to take the room
+		for e := t.leastLoaded(tried); e != nil; e = t.leastLoaded(tried) {
+			// Another request may be first to take the room.
 			if e.tryAcquire() {
 				return e, nil
 			}
@@ -204,7 +211,8 @@ func (u *upstream) chooseIn(t *tier, key uint64, tried []*endpoint) *endpoint {
 // isLessLoadedThan counts the slow start, or a new endpoint would win until it had as many requests as the others.
 func (m *member) isLessLoadedThan(other *member) bool {
 	u := m.upstream
-	return float64(m.inFlight.Load())*float64(other.share)*u.warmthOf(other) < float64(other.inFlight.Load())*float64(m.share)*u.warmthOf(m)
+	return float64(m.inFlight.Load())*float64(other.share)*u.warmthOf(other) < float64(other.inFlight.Load())*
+		float64(m.share)*u.warmthOf(m)
 }
 
 // drawMember maps numbers to members by their weights, until one passes its slow start.
@@ -235,7 +243,8 @@ func (u *upstream) chooseByHash(t *tier, key uint64, tried []*endpoint) (best *e
 	boundPerShare, bestScore := u.balance.HashLoad*float64(u.inFlight.Load()+1)/float64(t.total), 0.0
 	for i := range t.members {
 		m := &t.members[i]
-		if float64(m.inFlight.Load()) >= max(minHashLoad, boundPerShare*float64(m.share)) || slices.Contains(tried, m.endpoint) {
+		if float64(m.inFlight.Load()) >= max(minHashLoad, boundPerShare*float64(m.share)) ||
+			slices.Contains(tried, m.endpoint) {
 			continue
 		}
 		draw := (float64(mixBits(key^m.hash)>>11) + 0.5) / (1 << 53)
@@ -252,7 +261,8 @@ func (t *tier) leastLoaded(tried []*endpoint) *endpoint {
 	first := rand.IntN(len(t.members))
 	for i := range t.members {
 		m := &t.members[(first+i)%len(t.members)]
-		if limit := int64(m.upstream.balance.MaxInFlight); limit > 0 && m.inFlight.Load() >= limit || slices.Contains(tried, m.endpoint) {
+		limit := int64(m.upstream.balance.MaxInFlight)
+		if limit > 0 && m.inFlight.Load() >= limit || slices.Contains(tried, m.endpoint) {
 			continue
 		}
 		if best == nil || m.isLessLoadedThan(best) {

@@ -16,8 +16,8 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// fleet is the endpoints of the service shop/web, behind the lab's only route. They answer with their names, and keep requests for
-// /hold until releaseAll.
+// fleet is the endpoints of the service shop/web, behind the lab's only route. They answer with their names, and keep
+// requests for /hold until releaseAll.
 type fleet struct {
 	*lab
 	endpoints map[string]*clusterparts.Endpoint
@@ -49,14 +49,19 @@ func (f *fleet) listEndpoints(names string) {
 		slice.Endpoints = append(slice.Endpoints, *f.endpoints[name])
 	}
 	expect(f, "error", f.gateway.SetService(clusterparts.Service{
-		Namespace: "shop", Name: "web", Ports: []clusterparts.ServicePort{{Port: 80}}, Slices: []*clusterparts.EndpointSlice{slice},
+		Namespace: "shop",
+		Name:      "web",
+		Ports:     []clusterparts.ServicePort{{Port: 80}},
+		Slices:    []*clusterparts.EndpointSlice{slice},
 	}), nil)
 }
 
 // holdRequests starts n requests that must succeed, each after the one before has reached its endpoint.
 func (f *fleet) holdRequests(n int, headers ...string) {
 	for range n {
-		f.holders.Go(func() { expect(f, "status of a held request", f.get("/hold", headers...).StatusCode, http.StatusOK) })
+		f.holders.Go(func() {
+			expect(f, "status of a held request", f.get("/hold", headers...).StatusCode, http.StatusOK)
+		})
 		synctest.Wait()
 	}
 }
@@ -96,7 +101,8 @@ func TestRoundRobinIsExactAndInterleavesWeights(t *testing.T) {
 		f.endpoints["a"].Weight, f.endpoints["b"].Weight, f.endpoints["c"].Weight = 50, 30, 20
 		f.listEndpoints("a b c")
 		round := l.listVerdicts(100, "/")
-		expect(l, "a round by weights", fmt.Sprint(strings.Count(round, "a"), strings.Count(round, "b"), strings.Count(round, "c")), "50 30 20")
+		expect(l, "a round by weights",
+			fmt.Sprint(strings.Count(round, "a"), strings.Count(round, "b"), strings.Count(round, "c")), "50 30 20")
 		expect(l, "four in a row in "+round, strings.Contains(round, "a a a a"), false)
 	})
 }
@@ -199,7 +205,8 @@ func TestMaxInFlightFillsEachEndpointAndThenRefuses(t *testing.T) {
 		for range 15 { // at once, so that they compete for the room
 			f.holders.Go(func() { expect(l, "status", l.get("/hold").StatusCode, http.StatusOK) })
 		}
-		expect(l, "in flight", fmt.Sprint(f.stateOf("a").InFlight, f.stateOf("b").InFlight, f.stateOf("c").InFlight), "5 5 5")
+		expect(l, "in flight", fmt.Sprint(f.stateOf("a").InFlight, f.stateOf("b").InFlight, f.stateOf("c").InFlight),
+			"5 5 5")
 		expect(l, "one more", l.get("/").verdict(), "503")
 		f.releaseAll()
 		expect(l, "in flight afterwards", f.stateOf("a").InFlight+f.stateOf("b").InFlight+f.stateOf("c").InFlight, 0)

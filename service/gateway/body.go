@@ -7,8 +7,9 @@ import (
 	"sync"
 )
 
-// requestBody streams a client's body to any number of tries. It keeps the bytes for later and concurrent readers as long as they fit
-// Limits.ReplayBytes; from then on only the reader that is furthest can go on. Its methods accept nil, which is no body.
+// requestBody streams a client's body to any number of tries. It keeps the bytes for later and concurrent readers as
+// long as they fit Limits.ReplayBytes; from then on only the reader that is furthest can go on. Its methods accept nil,
+// which is no body.
 type requestBody struct {
 	source   io.Reader
 	length   int64 // -1: unknown
@@ -61,8 +62,8 @@ func (x *exchange) hasUnreadBody() bool {
 	return x.request.ContentLength != 0 && (x.body == nil || !x.body.isComplete())
 }
 
-// readAhead reads all of a body that is known to be short. The backend is then not kept waiting by a slow client, and gets the
-// request in one write.
+// readAhead reads all of a body that is known to be short. The backend is then not kept waiting by a slow client, and
+// gets the request in one write.
 func (b *requestBody) readAhead() error {
 	if b == nil || b.length < 0 || b.length > int64(b.capacity) {
 		return nil
@@ -142,8 +143,8 @@ func (r *bodyReader) Read(p []byte) (int, error) {
 	return r.keepBytes(p[:n], err)
 }
 
-// readKept returns 0 and nil if the reader has got all that was read so far. With willRead, the watchdog then learns of the coming
-// read under the lock, so that close cannot miss it.
+// readKept returns 0 and nil if the reader has got all that was read so far. With willRead, the watchdog then learns of
+// the coming read under the lock, so that close cannot miss it.
 func (r *bodyReader) readKept(p []byte, willRead bool) (int, error) {
 	b := r.body
 	b.mu.Lock()

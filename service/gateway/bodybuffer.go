@@ -7,9 +7,11 @@ import (
 )
 
 var (
-	errLengthRequired = &refusal{http.StatusLengthRequired, "the body has no length, and exceeds BufferRequestBody or Limits.BufferedBytes"}
-	errBuffersFull    = &refusal{http.StatusServiceUnavailable, "Limits.BufferedBytes is reached"}
-	errBufferFile     = &refusal{http.StatusServiceUnavailable, "buffering the request's body"}
+	errLengthRequired = &refusal{
+		http.StatusLengthRequired, "the body has no length, and exceeds BufferRequestBody or Limits.BufferedBytes",
+	}
+	errBuffersFull = &refusal{http.StatusServiceUnavailable, "Limits.BufferedBytes is reached"}
+	errBufferFile  = &refusal{http.StatusServiceUnavailable, "buffering the request's body"}
 )
 
 // bodyFile holds a buffered body that does not fit Limits.ReplayBytes. Its methods accept nil.
@@ -89,7 +91,11 @@ func (x *exchange) maybeBufferBody() (refused *refusal) {
 	}
 	body.length, body.trailerNames = length, nil
 	if x.bodyFile != nil {
-		x.body = &requestBody{source: io.NewSectionReader(x.bodyFile.file, 0, length), length: length, watchdog: &x.watchdog}
+		x.body = &requestBody{
+			source:   io.NewSectionReader(x.bodyFile.file, 0, length),
+			length:   length,
+			watchdog: &x.watchdog,
+		}
 	}
 	return nil
 }

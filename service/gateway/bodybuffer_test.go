@@ -27,11 +27,19 @@ func (l *lab) putWithoutLength(path, body string, headers ...string) string {
 func TestBufferedBodyArrivesWithItsLength(t *testing.T) {
 	inEachVersion(t, func(l *lab, route routeMaker) {
 		dir, cgi := l.TempDir(), l.startBackend("cgi", echoAsCGI)
-		l.open(gateway.Config{TempDir: dir, Limits: gateway.Limits{BufferedBytes: 250_000}}, gateway.Spec{Routes: []gateway.Route{
-			route(gateway.Route{BufferRequestBody: 200_000}, l.closedAddr("dead"), cgi),
-			route(gateway.Route{Name: "short", Matches: under("/short"), BufferRequestBody: 100, MaxRequestBody: 10}, cgi),
-			{Name: "own", Matches: under("/own"), BufferRequestBody: 200_000, Handler: http.HandlerFunc(echoAsCGI)},
-		}})
+		l.open(gateway.Config{TempDir: dir, Limits: gateway.Limits{BufferedBytes: 250_000}}, gateway.Spec{
+			Routes: []gateway.Route{
+				route(gateway.Route{BufferRequestBody: 200_000}, l.closedAddr("dead"), cgi),
+				route(gateway.Route{
+					Name:              "short",
+					Matches:           under("/short"),
+					BufferRequestBody: 100,
+					MaxRequestBody:    10,
+				},
+					cgi),
+				{Name: "own", Matches: under("/own"), BufferRequestBody: 200_000, Handler: http.HandlerFunc(echoAsCGI)},
+			},
+		})
 		text := strings.Repeat("0123456", 30_000)
 		for _, size := range []int{0, 5, 64 << 10, 64<<10 + 1, 200_000} {
 			for _, path := range []string{"/", "/own"} {
@@ -49,13 +57,17 @@ func TestBufferedBodyArrivesWithItsLength(t *testing.T) {
 func TestBufferedBodiesShareABound(t *testing.T) {
 	inLab(t, func(l *lab) {
 		dir := filepath.Join(l.TempDir(), "bodies")
-		l.open(gateway.Config{TempDir: dir, Limits: gateway.Limits{BufferedBytes: 150_000}}, gateway.Spec{Routes: []gateway.Route{
-			{Name: "all", BufferRequestBody: 1 << 40, Backends: to(l.startNamed("a")...)},
-		}})
+		l.open(gateway.Config{TempDir: dir, Limits: gateway.Limits{BufferedBytes: 150_000}}, gateway.Spec{
+			Routes: []gateway.Route{
+				{Name: "all", BufferRequestBody: 1 << 40, Backends: to(l.startNamed("a")...)},
+			},
+		})
 		text := strings.Repeat("x", 100_000)
 		expect(l, "without the directory", l.putWithoutLength("/", text), "503")
 		expect(l, "making it", os.Mkdir(dir, 0o700), nil)
-		stalled := l.dialWire("80").say(fmt.Sprintf("PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n", len(text), text))
+		stalled := l.dialWire("80").say(
+			fmt.Sprintf("PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n", len(text), text),
+		)
 		time.Sleep(time.Second)
 		expect(l, "beside another", l.putWithoutLength("/", text), "503")
 		expect(l, "a short one beside it", l.putWithoutLength("/", "x"), "a")

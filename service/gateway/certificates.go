@@ -18,7 +18,10 @@ type certificateSet struct {
 }
 
 func (c *compiler) compileCertificates(spec *ServerTLS) certificateSet {
-	s := certificateSet{unbound: slices.Clone(spec.Certificates), isEmpty: len(spec.Certificates)+len(spec.HostCertificates) == 0}
+	s := certificateSet{
+		unbound: slices.Clone(spec.Certificates),
+		isEmpty: len(spec.Certificates)+len(spec.HostCertificates) == 0,
+	}
 	for i := range s.unbound {
 		cert := &s.unbound[i]
 		if !c.checkCertificate(element("Certificates", i), cert) {
@@ -49,7 +52,9 @@ func (c *compiler) compileCertificates(spec *ServerTLS) certificateSet {
 var errNoCertificate = errors.New("the listener has no certificate")
 
 // chooseFor takes the steps that ServerTLS describes. ask is Config.GetCertificate.
-func (s *certificateSet) chooseFor(hello *tls.ClientHelloInfo, ask func(*tls.ClientHelloInfo) (*tls.Certificate, error)) (*tls.Certificate, error) {
+func (s *certificateSet) chooseFor(
+	hello *tls.ClientHelloInfo, ask func(*tls.ClientHelloInfo) (*tls.Certificate, error),
+) (*tls.Certificate, error) {
 	name := normalizeHost(hello.ServerName)
 	var bound, covering []*tls.Certificate
 	for certs, severalLabels := range s.byHost.lookUp(name) {
@@ -89,7 +94,8 @@ func (s *certificateSet) chooseFor(hello *tls.ClientHelloInfo, ask func(*tls.Cli
 	return nil, err
 }
 
-// bestCertificate returns the first that the client can use and that is valid now, or else one that it can use, or else the first.
+// bestCertificate returns the first that the client can use and that is valid now, or else one that it can use, or else
+// the first.
 func bestCertificate(hello *tls.ClientHelloInfo, certs []*tls.Certificate) *tls.Certificate {
 	now, usable := time.Now(), -1
 	for i, cert := range certs {

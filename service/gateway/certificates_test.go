@@ -16,7 +16,10 @@ func TestHostGetsItsOwnCertificateAndAValidOneWins(t *testing.T) {
 			return must(tls.X509KeyPair(cert, key))
 		}
 		server := &gateway.ServerTLS{
-			Certificates: []tls.Certificate{issue("old", time.Hour, "*.shop.test", "api.shop.test"), issue("new", 20*time.Hour, "*.shop.test")},
+			Certificates: []tls.Certificate{
+				issue("old", time.Hour, "*.shop.test", "api.shop.test"),
+				issue("new", 20*time.Hour, "*.shop.test"),
+			},
 			HostCertificates: map[string][]tls.Certificate{
 				"Ours.shop.test": {issue("ours-old", time.Hour, "*.shop.test"), issue("ours-new", 20*time.Hour, "*.shop.test")},
 				"lazy.shop.test": {issue("lazy", time.Hour, "*.shop.test", "bank.test")},
@@ -28,9 +31,15 @@ func TestHostGetsItsOwnCertificateAndAValidOneWins(t *testing.T) {
 		l.open(gateway.Config{}, gateway.Spec{Listeners: []gateway.Listener{httpsOn443("", server)}})
 		for later := range 2 {
 			for asked, want := range map[string][2]string{
-				"www.shop.test": {"old", "new"}, "api.shop.test": {"old", "new"}, "ours.shop.test": {"ours-old", "ours-new"},
-				"lazy.shop.test": {"lazy", "lazy"}, "bank.test": {"old", "old"}, "odd.shop.test": {"old", "new"},
-				"a.blog.test": {"blog", "blog"}, "a.b.blog.test": {"old", "old"}, "odd.test": {"wrong", "wrong"},
+				"www.shop.test":  {"old", "new"},
+				"api.shop.test":  {"old", "new"},
+				"ours.shop.test": {"ours-old", "ours-new"},
+				"lazy.shop.test": {"lazy", "lazy"},
+				"bank.test":      {"old", "old"},
+				"odd.shop.test":  {"old", "new"},
+				"a.blog.test":    {"blog", "blog"},
+				"a.b.blog.test":  {"old", "old"},
+				"odd.test":       {"wrong", "wrong"},
 			} {
 				expect(l, "certificate for "+asked, l.servedName(asked), want[later])
 			}

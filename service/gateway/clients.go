@@ -82,8 +82,8 @@ func (c *clientConn) setIdle(isIdle bool) {
 // rapidResetTime tells a flood from the usual end of a long poll or a silent gRPC watch, which is also a cancellation.
 const rapidResetTime = time.Second
 
-// countRequest closes a connection that mostly cancels its requests before they are answered. Each of those costs a backend work and
-// a connection, and the client next to nothing (CVE-2023-44487).
+// countRequest closes a connection that mostly cancels its requests before they are answered. Each of those costs a
+// backend work and a connection, and the client next to nothing (CVE-2023-44487).
 func (c *clientConn) countRequest(isCancelled bool, maxStreams int) {
 	all := c.requests.Add(1)
 	if !isCancelled {
@@ -104,11 +104,12 @@ type clientSet struct {
 	emptied  chan struct{} // closed when open becomes empty; nil: nobody waits
 }
 
-// evictionSample is how many entries of a full table are compared to find one to drop. Go's maps start each iteration at random.
+// evictionSample is how many entries of a full table are compared to find one to drop. Go's maps start each iteration
+// at random.
 const evictionSample = 16
 
-// admitClient makes room if it must. Connections that have sent no complete request are the idle ones of a slow attack, so they
-// make way for new clients instead of locking them out.
+// admitClient makes room if it must. Connections that have sent no complete request are the idle ones of a slow attack,
+// so they make way for new clients instead of locking them out.
 func (s *clientSet) admitClient(c *clientConn, limits *Limits) bool {
 	c.setIdle(true)
 	s.mu.Lock()

@@ -15,8 +15,12 @@ import (
 func TestSlowClientsAreDropped(t *testing.T) {
 	inLab(t, func(l *lab) {
 		l.open(l.trustClientAsProxy(), gateway.Spec{
-			Listeners: []gateway.Listener{{Addr: ":80"}, {Addr: ":81", ProxyProtocol: true}, httpsOn443("", newTestAuthority("ca").serverFor("a.test"))},
-			Routes:    []gateway.Route{{Name: "all", Backends: to(l.startNamed("a")...)}},
+			Listeners: []gateway.Listener{
+				{Addr: ":80"},
+				{Addr: ":81", ProxyProtocol: true},
+				httpsOn443("", newTestAuthority("ca").serverFor("a.test")),
+			},
+			Routes: []gateway.Route{{Name: "all", Backends: to(l.startNamed("a")...)}},
 		})
 		const settings, longHeaders = "\x00\x00\x00\x04\x00\x00\x00\x00\x00", "\x00\x10\x00\x01\x04\x00\x00\x00\x01"
 		var clients sync.WaitGroup
@@ -53,12 +57,14 @@ func TestHugeHeadersAreRefused(t *testing.T) {
 	inLab(t, func(l *lab) {
 		l.serve(gateway.Route{Name: "all", Backends: to(l.startNamed("a")...)})
 		expect(l, "60 KB", l.get("/", "Cookie: "+strings.Repeat("x", 60_000)).text, "a")
-		expect(l, "80 KB", l.get("/", "Cookie: "+strings.Repeat("x", 80_000)).StatusCode, http.StatusRequestHeaderFieldsTooLarge)
+		expect(l, "80 KB", l.get("/", "Cookie: "+strings.Repeat("x", 80_000)).StatusCode,
+			http.StatusRequestHeaderFieldsTooLarge)
 
 		const frameContinuation = 9
 		f, sent := l.dialFrames(), 0
 		field := append([]byte("\x00\x01x\x7e"), strings.Repeat("x", 126)...)
-		for f.sendFrame(frameHeaders, 0, 1, field); sent < 10<<20 && f.sendFrame(frameContinuation, 0, 1, field) == nil; {
+		for f.sendFrame(frameHeaders, 0, 1, field); sent < 10<<20 &&
+			f.sendFrame(frameContinuation, 0, 1, field) == nil; {
 			sent += len(field)
 		}
 		if sent > 1<<20 {
@@ -71,7 +77,12 @@ func TestHugeHeadersAreRefused(t *testing.T) {
 func TestIdleConnectionsMakeWayAndBusyOnesDoNot(t *testing.T) {
 	inLab(t, func(l *lab) {
 		l.open(gateway.Config{Limits: gateway.Limits{Connections: 10}}, gateway.Spec{Routes: []gateway.Route{
-			{Name: "all", Backends: to(l.startBackend("a", func(http.ResponseWriter, *http.Request) { time.Sleep(5 * time.Second) }))},
+			{
+				Name: "all",
+				Backends: to(l.startBackend("a", func(http.ResponseWriter, *http.Request) {
+					time.Sleep(5 * time.Second)
+				})),
+			},
 		}})
 		var busy []*wire
 		for range 10 {
@@ -135,7 +146,8 @@ func TestRapidResetEndsTheConnection(t *testing.T) {
 			f.sendReset(2*i+1, codeCancel)
 		}
 		if inFlight := l.settledStats().InFlight; inFlight > 0 || hanging.Load() > 100 {
-			l.Errorf("without a pause %d requests have reached the backend, and %d are in flight", hanging.Load(), inFlight)
+			l.Errorf("without a pause %d requests have reached the backend, and %d are in flight",
+				hanging.Load(), inFlight)
 		}
 	})
 }

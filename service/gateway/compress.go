@@ -9,18 +9,20 @@ import (
 	"sync"
 )
 
-// Compression compresses responses with gzip for clients that accept it. It leaves alone what is encoded already, partial content,
-// what has a digest and what says "no-transform". A page that reflects input beside a secret should not be compressed (BREACH).
+// Compression compresses responses with gzip for clients that accept it. It leaves alone what is encoded already,
+// partial content, what has a digest and what says "no-transform". A page that reflects input beside a secret should
+// not be compressed (BREACH).
 type Compression struct {
-	// Types are media types such as "application/json", or "text/*". Default: text other than text/event-stream, JSON, XML,
-	// JavaScript and WebAssembly.
+	// Types are media types such as "application/json", or "text/*". Default: text other than text/event-stream, JSON,
+	// XML, JavaScript and WebAssembly.
 	Types []string
 
 	MinBytes int64 // a response that announces less is not compressed; default 1,024
 	Level    int   // 1 (fastest) to 9 (smallest); default 4
 }
 
-// maxCompressors bounds the memory for compression, which takes about 1 MB for each response. Further ones are sent as they are.
+// maxCompressors bounds the memory for compression, which takes about 1 MB for each response. Further ones are sent as
+// they are.
 const maxCompressors = 128
 
 type compression Compression
@@ -96,11 +98,13 @@ func (w *compressWriter) WriteHeader(status int) {
 
 func (w *compressWriter) startCompression(status int) {
 	h, x := w.Header(), w.exchange
-	if h["Content-Encoding"] != nil || h["Content-Range"] != nil || h["Content-Digest"] != nil || h["Repr-Digest"] != nil ||
+	if h["Content-Encoding"] != nil || h["Content-Range"] != nil || h["Content-Digest"] != nil ||
+		h["Repr-Digest"] != nil ||
 		hasHeaderElement(h["Cache-Control"], "no-transform") {
 		return
 	}
-	// A 304 must have the ETag and Vary of the response that it confirms (RFC 9110 section 15.4.5), and seldom says its type.
+	// A 304 must have the ETag and Vary of the response that it confirms (RFC 9110 section 15.4.5), and seldom says its
+	// type.
 	isNotModified := status == http.StatusNotModified
 	if !w.compression.coversType(firstValue(h, "Content-Type")) && (!isNotModified || len(h["Content-Type"]) > 0) {
 		return

@@ -33,13 +33,23 @@ func TestCompressesOnlyWhatMayBeCompressed(t *testing.T) {
 			path, accepts, answer string
 			isCompressed          bool
 		}{
-			{"/", "gzip", "", true}, {"/", "br, GZIP; q=0.5", "", true}, {"/", "*", "", true},
-			{"/", "", "", false}, {"/", "br", "", false}, {"/", "*, gzip;q=0", "", false}, {"/long", "gzip", "", false},
-			{"/", "gzip", "Content-Type: application/problem+json", true}, {"/", "gzip", "Content-Type: image/png", false},
-			{"/", "gzip", "Content-Type: text/event-stream", false}, {"/", "gzip", "Content-Type: application/grpc+json", false},
-			{"/", "gzip", "Content-Encoding: br", false}, {"/", "gzip", "Content-Range: bytes 0-1023/2000", false},
-			{"/", "gzip", "Cache-Control: public, no-transform", false}, {"/", "gzip", "Content-Digest: sha-256=:AA==:", false},
-			{"/images", "gzip", "Content-Type: image/bmp", true}, {"/images", "gzip", "", false},
+			{"/", "gzip", "", true},
+			{"/", "br, GZIP; q=0.5", "", true},
+			{"/", "*", "", true},
+			{"/", "", "", false},
+			{"/", "br", "", false},
+			{"/", "*, gzip;q=0", "", false},
+			{"/long", "gzip", "", false},
+			{"/", "gzip", "Content-Type: application/problem+json", true},
+			{"/", "gzip", "Content-Type: image/png", false},
+			{"/", "gzip", "Content-Type: text/event-stream", false},
+			{"/", "gzip", "Content-Type: application/grpc+json", false},
+			{"/", "gzip", "Content-Encoding: br", false},
+			{"/", "gzip", "Content-Range: bytes 0-1023/2000", false},
+			{"/", "gzip", "Cache-Control: public, no-transform", false},
+			{"/", "gzip", "Content-Digest: sha-256=:AA==:", false},
+			{"/images", "gzip", "Content-Type: image/bmp", true},
+			{"/images", "gzip", "", false},
 		} {
 			got := l.get(c.path, "Accept-Encoding: "+c.accepts, "Answer: "+c.answer)
 			if c.isCompressed {
@@ -52,19 +62,24 @@ func TestCompressesOnlyWhatMayBeCompressed(t *testing.T) {
 		}
 		expectHeaders(l, l.get("/").Header, "Vary: Accept-Encoding")
 		for range scale.ForRace(130, 2) { // more than may be compressed at once
-			expectHeaders(l, l.get("/images", "Accept-Encoding: gzip", "Answer: Content-Type: image/bmp").Header, "Content-Encoding: gzip")
+			expectHeaders(l, l.get("/images", "Accept-Encoding: gzip", "Answer: Content-Type: image/bmp").Header,
+				"Content-Encoding: gzip")
 		}
 	})
 }
 
 func TestCompressedStreamIsNotHeldBackNorEndedCleanlyWhenItBreaks(t *testing.T) {
 	inLab(t, func(l *lab) {
-		l.serve(gateway.Route{Name: "r", Compression: &gateway.Compression{}, Backends: to(l.startBackend("web", func(w http.ResponseWriter, _ *http.Request) {
-			io.WriteString(w, "first")
-			w.(http.Flusher).Flush()
-			time.Sleep(time.Second)
-			panic(http.ErrAbortHandler)
-		}))})
+		l.serve(gateway.Route{
+			Name:        "r",
+			Compression: &gateway.Compression{},
+			Backends: to(l.startBackend("web", func(w http.ResponseWriter, _ *http.Request) {
+				io.WriteString(w, "first")
+				w.(http.Flusher).Flush()
+				time.Sleep(time.Second)
+				panic(http.ErrAbortHandler)
+			})),
+		})
 		request, start := must(http.NewRequest("GET", "http://shop.test/", nil)), time.Now()
 		request.Header.Set("Accept-Encoding", "gzip")
 		response := must(l.client.Do(request))
@@ -79,10 +94,15 @@ func TestCompressedStreamIsNotHeldBackNorEndedCleanlyWhenItBreaks(t *testing.T) 
 
 func TestNotModifiedHasTheTagAndVaryOfItsResponse(t *testing.T) {
 	inLab(t, func(l *lab) {
-		l.serve(gateway.Route{Name: "r", Compression: &gateway.Compression{}, Backends: to(l.startBackend("web", func(w http.ResponseWriter, r *http.Request) {
-			w.Header().Set("Etag", `"1"`)
-			http.ServeContent(w, r, "a.html", time.Time{}, strings.NewReader(strings.Repeat("x", len(r.URL.Path)*500)))
-		}))})
+		l.serve(gateway.Route{
+			Name:        "r",
+			Compression: &gateway.Compression{},
+			Backends: to(l.startBackend("web", func(w http.ResponseWriter, r *http.Request) {
+				w.Header().Set("Etag", `"1"`)
+				http.ServeContent(w, r, "a.html", time.Time{},
+					strings.NewReader(strings.Repeat("x", len(r.URL.Path)*500)))
+			})),
+		})
 		for _, path := range []string{"/", "/long"} {
 			for _, accepts := range []string{"Accept-Encoding: gzip", "Accept-Encoding: br"} {
 				tag := l.get(path, accepts).Header.Get("Etag")

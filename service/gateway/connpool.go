@@ -62,7 +62,9 @@ func (p *connPool) roundTrip(ctx context.Context, req *outbound) (*http.Response
 
 // dial returns a connection, and the same with TLS if the backend has it. greeting is sent before anything else, and
 // protocols are offered by ALPN.
-func (e *endpoint) dial(ctx context.Context, greeting []byte, protocols ...string) (socket, secured net.Conn, err error) {
+func (e *endpoint) dial(
+	ctx context.Context, greeting []byte, protocols ...string,
+) (socket, secured net.Conn, err error) {
 	u := e.upstream
 	ctx, cancel := context.WithTimeout(ctx, u.gateway.limits.Connect)
 	defer cancel()

@@ -14,16 +14,18 @@ import (
 
 // Consumer is a known client of an API. It is recognized by any of its credentials that a route's [Auth] accepts.
 type Consumer struct {
-	Name string // required and unique; also the user name for basic authentication, and what a JWT's consumer claim holds
+	// Required and unique; also the user name for basic authentication, and what a JWT's consumer claim holds.
+	Name string
 
-	// APIKeys are the keys themselves, or "sha256:" and their hash in hex. Several allow a key to be replaced without a gap.
+	// APIKeys are the keys themselves, or "sha256:" and their hash in hex. Several allow a key to be replaced without a
+	// gap.
 	APIKeys []string
 
 	// PasswordHash is as htpasswd prints it: bcrypt (-B), or one of the weaker "$apr1$", "$1$" and "{SHA}".
 	PasswordHash string
 
-	// CertificateNames are common names, DNS names, URIs and email addresses, of which a client certificate must have one. Each
-	// authority in the ClientCAs of the route's listeners can vouch for them.
+	// CertificateNames are common names, DNS names, URIs and email addresses, of which a client certificate must have
+	// one. Each authority in the ClientCAs of the route's listeners can vouch for them.
 	CertificateNames []string
 
 	Scopes []string // what these credentials allow; a JWT has its own
@@ -42,8 +44,10 @@ type consumer struct {
 
 type consumerIndex struct {
 	byName, byCertificate map[string]*consumer
-	byKey                 map[[sha256.Size]byte]*consumer // hashed, so that the time of a lookup says nothing of the keys
-	decoyHash             string                          // checked for unknown users, so that they take as long as known ones
+	// Hashed, so that the time of a lookup says nothing of the keys.
+	byKey map[[sha256.Size]byte]*consumer
+	// Checked for unknown users, so that they take as long as known ones.
+	decoyHash string
 }
 
 func (c *compiler) compileConsumers(specs []Consumer) {
@@ -84,7 +88,8 @@ func (c *compiler) compileConsumer(i int, spec *Consumer) {
 		}
 		index.decoyHash = spec.PasswordHash
 	}
-	who.limits = c.compileLimits(limitOwner{name: "consumer " + spec.Name, isConsumer: true}, spec.RateLimits, spec.Quotas)
+	who.limits = c.compileLimits(limitOwner{name: "consumer " + spec.Name, isConsumer: true}, spec.RateLimits,
+		spec.Quotas)
 }
 
 // isConsumerName reports whether a name reaches the backend as it is. A header would turn " admin" into "admin".
@@ -114,8 +119,8 @@ func (index *consumerIndex) findByCertificate(cert *x509.Certificate) *consumer 
 	return nil
 }
 
-// passwordChecker makes bcrypt affordable for each request: it remembers the passwords that were right, and lets wrong ones use at
-// most half of the processors.
+// passwordChecker makes bcrypt affordable for each request: it remembers the passwords that were right, and lets wrong
+// ones use at most half of the processors.
 type passwordChecker struct {
 	salt  string
 	slots chan struct{}
@@ -132,7 +137,8 @@ func newPasswordChecker() *passwordChecker {
 	return &passwordChecker{salt: rand.Text(), slots: slots, accepted: map[[sha256.Size]byte]bool{}}
 }
 
-// isPasswordOf is false too if ctx ends first. Since user is part of what is remembered, a decoy is never answered from memory.
+// isPasswordOf is false too if ctx ends first. Since user is part of what is remembered, a decoy is never answered from
+// memory.
 func (p *passwordChecker) isPasswordOf(ctx context.Context, user, hash, password string) bool {
 	key := sha256.Sum256([]byte(p.salt + hash + user + ":" + password))
 	if p.wasAccepted(key) {

@@ -10,19 +10,21 @@ import (
 	"time"
 )
 
-// CORS lets pages of other origins call a route. The gateway answers preflight requests itself, before Auth, and replaces the
-// Access-Control headers of the backend. A preflight is an OPTIONS request without the page's headers, so a route whose Matches ask
-// for a method or a header needs one more for it.
+// CORS lets pages of other origins call a route. The gateway answers preflight requests itself, before Auth, and
+// replaces the Access-Control headers of the backend. A preflight is an OPTIONS request without the page's headers, so
+// a route whose Matches ask for a method or a header needs one more for it.
 type CORS struct {
-	// Origins are "https://shop.example.com", "https://*.example.com" for one or more labels, or "*" for any. Default: none.
+	// Origins are "https://shop.example.com", "https://*.example.com" for one or more labels, or "*" for any. Default:
+	// none.
 	Origins           []string
 	OneLabelWildcards bool // "*." stands for exactly one label
 
-	Methods       []string      // beyond GET, HEAD and POST, which browsers always allow; "*": any
-	Headers       []string      // that requests may have; "*": any
-	ExposeHeaders []string      // of responses that scripts may read; "*": any, which browsers ignore with Credentials
-	Credentials   bool          // cookies and Authorization may be sent. With the origin "*", any site can then act as the user
-	MaxAge        time.Duration // how long browsers keep a preflight's answer; default 5 s
+	Methods       []string // beyond GET, HEAD and POST, which browsers always allow; "*": any
+	Headers       []string // that requests may have; "*": any
+	ExposeHeaders []string // of responses that scripts may read; "*": any, which browsers ignore with Credentials
+	// Cookies and Authorization may be sent. With the origin "*", any site can then act as the user.
+	Credentials bool
+	MaxAge      time.Duration // how long browsers keep a preflight's answer; default 5 s
 }
 
 // cors is a compiled CORS. The lists are header values.
@@ -62,7 +64,8 @@ func (c *compiler) compileCORS(spec *CORS) *cors {
 		case ok && (o.host == "*" || isHostName(strings.TrimPrefix(o.host, "*."))):
 			all.origins = append(all.origins, o)
 		default:
-			c.Addf(element("Origins", i), `%q must be "*" or "scheme://host[:port]", where the host may begin with "*."`, pattern)
+			c.Addf(element("Origins", i),
+				`%q must be "*" or "scheme://host[:port]", where the host may begin with "*."`, pattern)
 		}
 	}
 	return all
@@ -99,10 +102,12 @@ func (c *cors) allowsOrigin(text string) bool {
 }
 
 func isPreflight(r *http.Request) bool {
-	return r.Method == http.MethodOptions && r.Header["Origin"] != nil && r.Header["Access-Control-Request-Method"] != nil
+	return r.Method == http.MethodOptions && r.Header["Origin"] != nil &&
+		r.Header["Access-Control-Request-Method"] != nil
 }
 
-// setHeaders completes the response to a request from an origin. preflight is the request's header if it is one, and else nil.
+// setHeaders completes the response to a request from an origin. preflight is the request's header if it is one, and
+// else nil.
 func (c *cors) setHeaders(h http.Header, origin string, preflight http.Header) {
 	for name := range h {
 		if strings.HasPrefix(name, "Access-Control-") {

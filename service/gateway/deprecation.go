@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// Deprecation tells clients that a route, typically one version of an API, is going away. The route goes on answering after Sunset.
+// Deprecation tells clients that a route, typically one version of an API, is going away. The route goes on answering
+// after Sunset.
 type Deprecation struct {
 	Since     time.Time // the header Deprecation (RFC 9745); it may be in the future
 	Sunset    time.Time // the header Sunset (RFC 8594); not before Since

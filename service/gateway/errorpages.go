@@ -8,15 +8,17 @@ import (
 	"strconv"
 )
 
-// ErrorPages replaces a route's answers that have certain statuses, as nginx's error_page does: those of its Backends, and those that
-// the gateway gives for the route, such as 403 by Access or 504 after a timeout. It does not replace what a Handler or an Aggregate
-// has written, nor the answers to gRPC calls or to requests beyond Limits.Requests. Of the original, only WWW-Authenticate stays.
+// ErrorPages replaces a route's answers that have certain statuses, as nginx's error_page does: those of its Backends,
+// and those that the gateway gives for the route, such as 403 by Access or 504 after a timeout. It does not replace
+// what a Handler or an Aggregate has written, nor the answers to gRPC calls or to requests beyond Limits.Requests. Of
+// the original, only WWW-Authenticate stays.
 type ErrorPages struct {
 	Statuses []int // 400 to 599; at least one
 
-	// Backend makes the pages, and its status goes to the client. It is also asked about requests that Access or Auth has refused.
-	// It gets the request's method, query and headers, no body, the path "/" unless it has a Rewrite of the path, and these headers:
-	// X-Code (the status), X-Format (the request's Accept), X-Original-URI and X-Request-ID. The route's timeouts begin anew for it.
+	// Backend makes the pages, and its status goes to the client. It is also asked about requests that Access or Auth
+	// has refused. It gets the request's method, query and headers, no body, the path "/" unless it has a Rewrite of
+	// the path, and these headers: X-Code (the status), X-Format (the request's Accept), X-Original-URI and
+	// X-Request-ID. The route's timeouts begin anew for it.
 	//
 	// Default, and if it gives no answer: the original status with its standard text.
 	Backend *Backend
@@ -61,7 +63,8 @@ func (c *compiler) compileErrorPages(spec *ErrorPages) *errorPages {
 
 // hasErrorPage reports whether an answer with that status is replaced.
 func (x *exchange) hasErrorPage(status int) bool {
-	return x.route != nil && x.route.errorPages != nil && !x.isGRPC && slices.Contains(x.route.errorPages.statuses, status)
+	return x.route != nil && x.route.errorPages != nil && !x.isGRPC &&
+		slices.Contains(x.route.errorPages.statuses, status)
 }
 
 // replaceAnswer closes a backend's answer, and sends a page in its place.
@@ -120,15 +123,19 @@ func (x *exchange) trySendErrorPage(status int) bool {
 func (x *exchange) headerForErrorPage(status int) http.Header {
 	h := x.request.Header.Clone()
 	own := map[string]string{
-		"X-Code": strconv.Itoa(status), "X-Format": firstValue(h, "Accept"), "X-Original-Uri": x.path + x.queryAfter("?"),
-		"X-Request-Id": cmp.Or(firstValue(h, "X-Request-Id"), newRequestID()), "X-Forwarded-For": "",
+		"X-Code":          strconv.Itoa(status),
+		"X-Format":        firstValue(h, "Accept"),
+		"X-Original-Uri":  x.path + x.queryAfter("?"),
+		"X-Request-Id":    cmp.Or(firstValue(h, "X-Request-Id"), newRequestID()),
+		"X-Forwarded-For": "",
 	}
 	if x.client.IsValid() {
 		own["X-Forwarded-For"] = x.client.String()
 	}
 	isRemoved := func(name string) bool {
 		switch name {
-		case "Expect", "Range", "If-Range", "If-Match", "If-None-Match", "If-Modified-Since", "If-Unmodified-Since": // not about the page
+		case "Expect", "Range", "If-Range", "If-Match", "If-None-Match", "If-Modified-Since", "If-Unmodified-Since":
+			// Not about the page.
 			return true
 		}
 		_, isOwn := own[name]

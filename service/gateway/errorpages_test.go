@@ -18,7 +18,8 @@ func (l *lab) startPages() *gateway.Backend {
 	return &to(l.startBackend("pages", func(w http.ResponseWriter, r *http.Request) {
 		time.Sleep(10 * time.Second)
 		w.WriteHeader(must(strconv.Atoi(r.Header.Get("X-Code"))))
-		fmt.Fprint(w, r.Method, " ", r.RequestURI, " for ", r.Header.Get("X-Original-Uri"), string(must(io.ReadAll(r.Body))))
+		fmt.Fprint(w, r.Method, " ", r.RequestURI, " for ",
+			r.Header.Get("X-Original-Uri"), string(must(io.ReadAll(r.Body))))
 	}))[0]
 }
 
@@ -37,19 +38,41 @@ func TestErrorPagesReplaceTheBackendsAnswersAndTheGatewaysOwn(t *testing.T) {
 		pages := &gateway.ErrorPages{Statuses: statuses, Backend: l.startPages()}
 		l.serve(
 			gateway.Route{Name: "app", Backends: app, ErrorPages: pages},
-			gateway.Route{Name: "timed", Matches: under("/timed"), Backends: app, ErrorPages: pages, Timeouts: gateway.Timeouts{Request: 15 * time.Second}},
-			gateway.Route{Name: "empty", Matches: under("/empty"), Backends: []gateway.Backend{{Service: "a/b"}}, ErrorPages: pages},
+			gateway.Route{
+				Name:       "timed",
+				Matches:    under("/timed"),
+				Backends:   app,
+				ErrorPages: pages,
+				Timeouts:   gateway.Timeouts{Request: 15 * time.Second},
+			},
+			gateway.Route{
+				Name:       "empty",
+				Matches:    under("/empty"),
+				Backends:   []gateway.Backend{{Service: "a/b"}},
+				ErrorPages: pages,
+			},
 			gateway.Route{Name: "denied", Matches: under("/denied"), Backends: app, ErrorPages: pages,
 				Access: &gateway.Access{Allow: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}},
 			gateway.Route{Name: "kept", Matches: under("/kept"), Backends: app,
 				ErrorPages: &gateway.ErrorPages{Statuses: statuses, Backend: pages.Backend, KeepBackends: true}},
-			gateway.Route{Name: "text", Matches: under("/text"), Backends: app, ErrorPages: &gateway.ErrorPages{Statuses: statuses}},
+			gateway.Route{
+				Name:       "text",
+				Matches:    under("/text"),
+				Backends:   app,
+				ErrorPages: &gateway.ErrorPages{Statuses: statuses},
+			},
 			gateway.Route{Name: "dead", Matches: under("/dead"), Backends: app,
 				ErrorPages: &gateway.ErrorPages{Statuses: statuses, Backend: &gateway.Backend{Service: "a/b"}}},
 		)
 		for target, want := range map[string]string{
-			"/a?s=200": "200 own", "/a?s=500": "500 own", "/a?s=404": "404 POST /?s=404 for /a?s=404", "/empty": "503 POST / for /empty",
-			"/denied": "403 POST / for /denied", "/kept?s=404": "404 own", "/text?s=404": "404 Not Found\n", "/dead?s=404": "404 Not Found\n",
+			"/a?s=200":    "200 own",
+			"/a?s=500":    "500 own",
+			"/a?s=404":    "404 POST /?s=404 for /a?s=404",
+			"/empty":      "503 POST / for /empty",
+			"/denied":     "403 POST / for /denied",
+			"/kept?s=404": "404 own",
+			"/text?s=404": "404 Not Found\n",
+			"/dead?s=404": "404 Not Found\n",
 		} {
 			got := l.send("POST", target, "order")
 			expect(l, target, fmt.Sprint(got.StatusCode, " ", got.text), want)
@@ -89,7 +112,12 @@ func TestFallbackAnswersOnlyForABackendWithoutEndpoints(t *testing.T) {
 		l.net.Host("dead")
 		spare := l.startWitness("spare")
 		route := func(name string, b gateway.Backend) gateway.Route {
-			return gateway.Route{Name: name, Matches: under("/" + name), Backends: []gateway.Backend{b}, Fallback: &to(spare.addr)[0]}
+			return gateway.Route{
+				Name:     name,
+				Matches:  under("/" + name),
+				Backends: []gateway.Backend{b},
+				Fallback: &to(spare.addr)[0],
+			}
 		}
 		l.serve(route("empty", gateway.Backend{Service: "a/b"}), route("alive", to(l.startNamed("alive")...)[0]),
 			route("dead", to("dead:8080")[0]), route("invalid", gateway.Backend{Invalid: "guarded"}))
@@ -106,7 +134,9 @@ func TestInvalidErrorPagesAndFallbackAreNamed(t *testing.T) {
 		{Name: "a", ErrorPages: &gateway.ErrorPages{}, Fallback: &gateway.Backend{}},
 		{Name: "b", ErrorPages: &gateway.ErrorPages{Statuses: []int{302}, Backend: &gateway.Backend{}}},
 	}})
-	for _, field := range []string{"[0].ErrorPages.Statuses", "[0].Fallback", "[1].ErrorPages.Statuses[0]", "[1].ErrorPages.Backend"} {
+	for _, field := range []string{
+		"[0].ErrorPages.Statuses", "[0].Fallback", "[1].ErrorPages.Statuses[0]", "[1].ErrorPages.Backend",
+	} {
 		if !strings.Contains(fmt.Sprint(err), "Routes"+field+":") {
 			t.Errorf("%s is not named in %v", field, err)
 		}

@@ -14,20 +14,23 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// storeCounter counts in a replicated store. A key's version is the number of its puts, so a count is the version of one key less
-// that of another. No call reads first, and none conflicts with another.
+// storeCounter counts in a replicated store. A key's version is the number of its puts, so a count is the version of
+// one key less that of another. No call reads first, and none conflicts with another.
 type storeCounter struct{ store *raftstore.Store }
 
 func (c storeCounter) Add(ctx context.Context, key string, delta int64, expires time.Time) (int64, error) {
 	keys := map[int64]string{1: "quotas/taken/" + key, -1: "quotas/returned/" + key}
 	lease := raftstore.LeaseID(expires.UnixMilli()) // one for each window, whose ID every gateway knows without asking
 	count := raftstore.Txn{Then: []raftstore.Op{
-		{Kind: raftstore.PutKey, Key: keys[delta], Lease: lease}, {Kind: raftstore.GetKey, Key: keys[1]}, {Kind: raftstore.GetKey, Key: keys[-1]},
+		{Kind: raftstore.PutKey, Key: keys[delta], Lease: lease},
+		{Kind: raftstore.GetKey, Key: keys[1]},
+		{Kind: raftstore.GetKey, Key: keys[-1]},
 	}}
 	result, err := c.store.Txn(ctx, count)
 	if errors.Is(err, raftstore.ErrNoLease) { // nothing was counted
 		const margin = time.Minute // for gateways whose clocks are behind
-		if _, err := c.store.GrantLease(ctx, lease, time.Until(expires)+margin); err != nil && !errors.Is(err, raftstore.ErrLeaseTaken) {
+		if _, err := c.store.GrantLease(ctx, lease, time.Until(expires)+margin); err != nil &&
+			!errors.Is(err, raftstore.ErrLeaseTaken) {
 			return 0, err
 		}
 		result, err = c.store.Txn(ctx, count)
@@ -45,10 +48,12 @@ func versionOf(read raftstore.OpResult) int64 {
 	return int64(read.KVs[0].Version)
 }
 
-// Two gateways share a quota through raftstore. In a cluster, each would use the store's node in its own process. Every request,
-// even a refused one, is then a write to the store, so a RateLimit in front of the quota keeps floods away from it.
+// Two gateways share a quota through raftstore. In a cluster, each would use the store's node in its own process. Every
+// request, even a refused one, is then a write to the store, so a RateLimit in front of the quota keeps floods away
+// from it.
 func ExampleCounter() {
-	store, err := raftstore.Open(raftstore.Config{Name: "a", Dir: "data", FS: disk.New(), BootstrapExpect: 1}) // a disk in memory
+	// A disk in memory.
+	store, err := raftstore.Open(raftstore.Config{Name: "a", Dir: "data", FS: disk.New(), BootstrapExpect: 1})
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -81,9 +81,19 @@ func ExampleGateway_Follow() {
 	}
 	labels := clusterparts.Labels{"app": "web"}
 	tracker.SetService(clusterparts.Service{
-		Namespace: "shop", Name: "web", Selector: labels, Ports: []clusterparts.ServicePort{{Port: 80, TargetPort: pod.Port()}},
+		Namespace: "shop",
+		Name:      "web",
+		Selector:  labels,
+		Ports:     []clusterparts.ServicePort{{Port: 80, TargetPort: pod.Port()}},
 	})
-	tracker.SetPod(clusterparts.Pod{Namespace: "shop", Name: "web-0", Node: "n1", Labels: labels, Addrs: []netip.Addr{pod.Addr()}, Ready: true})
+	tracker.SetPod(clusterparts.Pod{
+		Namespace: "shop",
+		Name:      "web-0",
+		Node:      "n1",
+		Labels:    labels,
+		Addrs:     []netip.Addr{pod.Addr()},
+		Ready:     true,
+	})
 	tracker.Sync(0)
 
 	routes, err := gateway.NewRoutes(gateway.Spec{
@@ -112,7 +122,8 @@ func ExampleGateway_Follow() {
 	// 200 web-0 serves /
 }
 
-// An API with keys, a limit for each consumer, and metering. Without listeners the gateway is a handler for your own server.
+// An API with keys, a limit for each consumer, and metering. Without listeners the gateway is a handler for your own
+// server.
 func ExampleAuth() {
 	orders := startApplication("orders")
 	defer orders.Close()

@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// exchange is one request on its way through the gateway. Its goroutine owns it, except where a field's type has a lock.
+// exchange is one request on its way through the gateway. Its goroutine owns it, except where a field's type has a
+// lock.
 type exchange struct {
 	gateway  *Gateway
 	snapshot *snapshot
@@ -58,7 +59,14 @@ func (g *Gateway) serveRequest(w http.ResponseWriter, r *http.Request, conn *cli
 		return
 	}
 	g.counters.inFlight.Add(1)
-	x := &exchange{gateway: g, snapshot: g.snapshot.Load(), conn: conn, request: r, start: time.Now(), path: rawPath(r.URL)}
+	x := &exchange{
+		gateway:  g,
+		snapshot: g.snapshot.Load(),
+		conn:     conn,
+		request:  r,
+		start:    time.Now(),
+		path:     rawPath(r.URL),
+	}
 	x.response = responseWriter{ResponseWriter: w, exchange: x}
 	x.out = &x.response
 	x.ctx = x.watchdog.startWatching(r.Context(), w, x.start)
@@ -100,9 +108,9 @@ func (x *exchange) endEncoders() {
 	}
 }
 
-// finishResponse ends the timeouts. The server then still sends what it has buffered and skips an unread body, for which it has no
-// timeouts of its own. Deadlines bound that, except in HTTP/2: there one that is set as the stream ends outlives it, and resets it
-// when it passes.
+// finishResponse ends the timeouts. The server then still sends what it has buffered and skips an unread body, for
+// which it has no timeouts of its own. Deadlines bound that, except in HTTP/2: there one that is set as the stream ends
+// outlives it, and resets it when it passes.
 func (x *exchange) finishResponse() {
 	if x.request.ProtoMajor != 2 {
 		x.watchdog.setLastDeadlines(x.gateway.limits.Idle, x.hasUnreadBody())
@@ -339,9 +347,13 @@ func (x *exchange) record() {
 		g.limitTables.inFlight.release(*x.countedAs)
 	}
 	o := outcome{
-		status: x.response.loggedStatus(), duration: time.Since(x.start), received: x.body.bytesRead(), sent: x.response.written,
+		status:   x.response.loggedStatus(),
+		duration: time.Since(x.start),
+		received: x.body.bytesRead(),
+		sent:     x.response.written,
 	}
-	o.failed = o.status >= 500 || x.isBroken && x.reason != errClientGone.reason || isGRPCServerError(x.response.grpcStatus)
+	o.failed = o.status >= 500 || x.isBroken && x.reason != errClientGone.reason ||
+		isGRPCServerError(x.response.grpcStatus)
 	if x.tunnel != nil {
 		o.received, o.sent = x.tunnel.received.Load(), x.tunnel.sent.Load()
 	}

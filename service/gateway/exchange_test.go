@@ -35,7 +35,10 @@ func (l *lab) serveGuardedBackend() *tappedBackend {
 		answerEach("HTTP/1.1 204 No Content\r\n\r\n")(w)
 	})
 	forbid := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })
-	l.serve(gateway.Route{Name: "admin", Matches: []gateway.Match{{Prefix: "/admin"}}, Handler: forbid}, gateway.Route{Name: "all", Backends: to(addr)})
+	l.serve(gateway.Route{Name: "admin", Matches: []gateway.Match{{Prefix: "/admin"}}, Handler: forbid}, gateway.Route{
+		Name:     "all",
+		Backends: to(addr),
+	})
 	return tap
 }
 
@@ -46,8 +49,9 @@ var (
 	strictChunkSize   = regexp.MustCompile(`^[0-9a-f]+$`)
 )
 
-// readStrictly parses the backend's bytes by a grammar that leaves no room for a second reading, and fails for anything else or
-// for a request that some server would take for /admin. It returns "METHOD host target body" for each complete request.
+// readStrictly parses the backend's bytes by a grammar that leaves no room for a second reading, and fails for anything
+// else or for a request that some server would take for /admin. It returns "METHOD host target body" for each complete
+// request.
 func (tap *tappedBackend) readStrictly(l *lab) (requests []string) {
 	l.Helper()
 	l.settledStats()
@@ -109,7 +113,8 @@ func cutStrictRequest(rest *string) (request string, err error) {
 		return "", fault
 	}
 	lengths, encodings := h["content-length"], h["transfer-encoding"]
-	if len(h["host"]) != 1 || !strictHost.MatchString(h["host"][0]) || len(lengths)+len(encodings) > 1 || h["http2-settings"] != nil ||
+	if len(h["host"]) != 1 || !strictHost.MatchString(h["host"][0]) || len(lengths)+len(encodings) > 1 ||
+		h["http2-settings"] != nil ||
 		strings.EqualFold(strings.Join(h["upgrade"], ""), "h2c") {
 		return "", fmt.Errorf("ambiguous headers")
 	}
@@ -130,7 +135,8 @@ func cutStrictRequest(rest *string) (request string, err error) {
 		if size == 0 {
 			if trailer, fault := nextFields(); fault != nil {
 				return "", fault
-			} else if trailer["content-length"] != nil || trailer["transfer-encoding"] != nil || trailer["host"] != nil {
+			} else if trailer["content-length"] != nil || trailer["transfer-encoding"] != nil ||
+				trailer["host"] != nil {
 				return "", fmt.Errorf("ambiguous trailer")
 			}
 			break
@@ -212,7 +218,8 @@ func TestAmbiguousRequestsAreRefusedOrPassedWithOneMeaning(t *testing.T) {
 // expectAllSeen fails if the backend has got a request that the gateway has not routed.
 func (tap *tappedBackend) expectAllSeen(l *lab) {
 	time.Sleep(2 * time.Minute)
-	if requests, routed := tap.readStrictly(l), l.gateway.Stats().Routes["all"].Requests; uint64(len(requests)) > routed {
+	requests, routed := tap.readStrictly(l), l.gateway.Stats().Routes["all"].Requests
+	if uint64(len(requests)) > routed {
 		l.Fatalf("%d requests were routed, and the backend has got %q", routed, requests)
 	}
 }
@@ -291,7 +298,9 @@ func FuzzHTTP2Downgrade(f *testing.F) {
 
 func TestIsNoOpenProxy(t *testing.T) {
 	inLab(t, func(l *lab) {
-		inside := l.startWireBackend("inside", func(*wire) { l.Error("the gateway has connected to a host that a client named") })
+		inside := l.startWireBackend("inside", func(*wire) {
+			l.Error("the gateway has connected to a host that a client named")
+		})
 		l.serve(gateway.Route{Name: "shop", Hosts: []string{"shop.test"}, Backends: to(l.startNamed("shop")...)})
 		for text, status := range map[string]int{
 			"GET http://" + inside + "/ HTTP/1.1\r\nHost: shop.test\r\n\r\n": 404,
@@ -321,7 +330,13 @@ func TestErrorsSayNothingOfTheInside(t *testing.T) {
 			})},
 		}})
 		for path, status := range map[string]int{
-			"/refused": 503, "/unknown": 503, "/service": 503, "/invalid": 500, "/none": 500, "/panic": 500, "/other": 404,
+			"/refused": 503,
+			"/unknown": 503,
+			"/service": 503,
+			"/invalid": 500,
+			"/none":    500,
+			"/panic":   500,
+			"/other":   404,
 		} {
 			got := l.get(path)
 			expect(l, path, fmt.Sprint(got.StatusCode, got.text), fmt.Sprint(status, http.StatusText(status)+"\n"))
@@ -345,8 +360,10 @@ func TestHopByHopHeadersAreDropped(t *testing.T) {
 		}))})
 		got := l.dialWire("80").say("GET / HTTP/1.1\r\nHost: a\r\nX-Request-Id: 7\r\n" + hopByHop + "\r\n").hearReply()
 		expect(l, "response", fmt.Sprint(got.Header), "map[Date:[today] Kept:[1 2]]")
-		expect(l, "request", fmt.Sprint(<-seen), "map[Kept:[1 2] X-Forwarded-For:["+l.net.Host("client").Addr().String()+
-			"] X-Forwarded-Host:[a] X-Forwarded-Port:[80] X-Forwarded-Proto:[http] X-Real-Ip:["+l.net.Host("client").Addr().String()+"] X-Request-Id:[7]]")
+		expect(l, "request", fmt.Sprint(<-seen),
+			"map[Kept:[1 2] X-Forwarded-For:["+l.net.Host("client").Addr().String()+
+				"] X-Forwarded-Host:[a] X-Forwarded-Port:[80] X-Forwarded-Proto:[http] X-Real-Ip:["+
+				l.net.Host("client").Addr().String()+"] X-Request-Id:[7]]")
 	})
 }
 
@@ -363,15 +380,21 @@ func TestOnlyTrustedProxiesSpeakForClients(t *testing.T) {
 		}})
 		const chain = "198.51.100.1, 203.0.113.7, 192.0.2.1"
 		claims := []string{
-			"X-Forwarded-For: " + chain, "X-Forwarded-Proto: https", "X-Forwarded-Host: b", "X-Forwarded-Port: 443", "Forwarded: for=x",
-			"X-Real-Ip: x", "X_Forwarded_For: x", "X-Consumer: root", "X_consumer: root", "Client-Cert: :AA==:", "X-Forwarded-Prefix: /x",
+			"X-Forwarded-For: " + chain, "X-Forwarded-Proto: https", "X-Forwarded-Host: b", "X-Forwarded-Port: 443",
+			"Forwarded: for=x",
+			"X-Real-Ip: x", "X_Forwarded_For: x", "X-Consumer: root", "X_consumer: root", "Client-Cert: :AA==:",
+			"X-Forwarded-Prefix: /x",
 			"X-Request-Id: 7",
 		}
 		expect(l, "from a client", l.get("/", claims...).text,
-			"map[X-Forwarded-For:["+client+"] X-Forwarded-Host:[shop.test] X-Forwarded-Port:[80] X-Forwarded-Proto:[http] X-Real-Ip:["+client+"] X-Request-Id:[7]]")
+			"map[X-Forwarded-For:["+client+
+				"] X-Forwarded-Host:[shop.test] X-Forwarded-Port:[80] X-Forwarded-Proto:[http] X-Real-Ip:["+client+
+				"] X-Request-Id:[7]]")
 		l.client = l.newClient("proxy")
-		expect(l, "from a proxy", l.get("/", claims...).text, "map[Forwarded:[for=x, for="+proxy.String()+`;proto=http;host="shop.test"] X-Forwarded-For:[`+chain+", "+
-			proxy.String()+"] X-Forwarded-Host:[b] X-Forwarded-Port:[443] X-Forwarded-Prefix:[/x] X-Forwarded-Proto:[https] X-Real-Ip:[203.0.113.7] X-Request-Id:[7]]")
+		expect(l, "from a proxy", l.get("/", claims...).text,
+			"map[Forwarded:[for=x, for="+proxy.String()+`;proto=http;host="shop.test"] X-Forwarded-For:[`+chain+", "+
+				proxy.String()+
+				"] X-Forwarded-Host:[b] X-Forwarded-Port:[443] X-Forwarded-Prefix:[/x] X-Forwarded-Proto:[https] X-Real-Ip:[203.0.113.7] X-Request-Id:[7]]")
 		l.settledStats()
 		expectSubstring(l, "log", log.String(), "client="+client)
 		expectSubstring(l, "log", log.String(), "client=203.0.113.7")

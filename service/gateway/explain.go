@@ -60,18 +60,19 @@ func (e Explanation) String() string {
 	return text.String()
 }
 
-// Explain is [Routes.Explain] for the current routes. It also knows the ports that are bound, and Config.TrustedProxies.
+// Explain is [Routes.Explain] for the current routes. It also knows the ports that are bound, and
+// Config.TrustedProxies.
 func (g *Gateway) Explain(r *http.Request) Explanation {
 	return g.Routes().explainRequest(g, g.Addrs(), r)
 }
 
-// Explain says which route would take a request, and why the others would not. r is as a client or a server has it, and is not
-// changed. Of the sockets for its scheme, one with the address in the context's [http.LocalAddrContextKey] is preferred, and then
-// one with the request's port.
+// Explain says which route would take a request, and why the others would not. r is as a client or a server has it, and
+// is not changed. Of the sockets for its scheme, one with the address in the context's [http.LocalAddrContextKey] is
+// preferred, and then one with the request's port.
 func (rs *Routes) Explain(r *http.Request) Explanation { return rs.explainRequest(&Gateway{}, nil, r) }
 
-// Match returns the name of the route that a listener would give a request to. It does not allocate for a plain host and path.
-// Unlike Explain it takes the headers as they are, with those that a gateway would remove first.
+// Match returns the name of the route that a listener would give a request to. It does not allocate for a plain host
+// and path. Unlike Explain it takes the headers as they are, with those that a gateway would remove first.
 func (rs *Routes) Match(listener string, r *http.Request) (route string, ok bool) {
 	l := rs.listeners[listener]
 	if l == nil || l.isStream() {
@@ -99,7 +100,14 @@ func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r 
 		return Explanation{Status: errNoListener.status, Reason: "no listener for the scheme, host and port"}
 	}
 	e := Explanation{Listener: l.name}
-	x := &exchange{gateway: g, snapshot: &snapshot{Routes: rs}, request: r, listener: l, host: normalizeHost(r.Host), path: rawPath(r.URL)}
+	x := &exchange{
+		gateway:  g,
+		snapshot: &snapshot{Routes: rs},
+		request:  r,
+		listener: l,
+		host:     normalizeHost(r.Host),
+		path:     rawPath(r.URL),
+	}
 	x.cleanHeaders()
 	winner, refused := x.findMatcher()
 	if refused == nil {
@@ -181,7 +189,8 @@ func (rs *Routes) findListenerOfURL(r *http.Request, bound map[string]netip.Addr
 		if p.protocol != protocol && p.key.addr != "" {
 			continue
 		}
-		score, l := p.scoreSocket(bound[p.listeners[0].name].Port(), local, number), p.listenerFor(normalizeHost(authority))
+		score := p.scoreSocket(bound[p.listeners[0].name].Port(), local, number)
+		l := p.listenerFor(normalizeHost(authority))
 		if l != nil && l.isStream() {
 			l = nil
 		}
@@ -249,7 +258,8 @@ func (rs *Routes) explainOthers(l *listener, r *http.Request, host, path, winner
 		}
 		return true
 	})
-	slices.SortStableFunc(candidates, func(a, b *matcher) int { return cmp.Compare(a.path, b.path) }) // the slots' order is random
+	// The slots' order is random.
+	slices.SortStableFunc(candidates, func(a, b *matcher) int { return cmp.Compare(a.path, b.path) })
 	for _, m := range candidates {
 		level, reason := m.explainMiss(r, path)
 		note(m, level, cmp.Or(reason, "it matches too, but "+winner+" has precedence"))

@@ -8,18 +8,18 @@ import (
 	"strconv"
 )
 
-// ExternalAuth asks another service about each request, as nginx's auth_request does. The service gets the request's headers and
-// no body. Status 200 to 299 admits the request; 401 and 403 go to the client; any other status, or no answer, gives 500. The
-// cookies that the service sets reach the client, unless it answers 403 or fails.
+// ExternalAuth asks another service about each request, as nginx's auth_request does. The service gets the request's
+// headers and no body. Status 200 to 299 admits the request; 401 and 403 go to the client; any other status, or no
+// answer, gives 500. The cookies that the service sets reach the client, unless it answers 403 or fails.
 type ExternalAuth struct {
-	// Backend is the service. Its Rewrite says which host and path are asked for, and with which further headers. Default: those of
-	// the request.
+	// Backend is the service. Its Rewrite says which host and path are asked for, and with which further headers.
+	// Default: those of the request.
 	Backend Backend
 
 	Method string // default GET
 
-	// Headers are copied from the service's answer to an admitted request. Whatever the client has sent under these names is
-	// removed, also if the request is admitted without the service.
+	// Headers are copied from the service's answer to an admitted request. Whatever the client has sent under these
+	// names is removed, also if the request is admitted without the service.
 	Headers []string
 
 	SignIn Template // a URL to redirect to with 302, instead of answering 401
@@ -47,7 +47,11 @@ func (c *compiler) compileExternalAuth(spec *ExternalAuth) *externalAuth {
 	if service.Rewrite.Prefix != "" || service.FastCGI != nil {
 		c.Add("", "Rewrite.Prefix and FastCGI are not for ExternalAuth")
 	}
-	e := &externalAuth{backend: c.compileBackend(&service, nil, false), method: cmp.Or(spec.Method, http.MethodGet), signIn: spec.SignIn}
+	e := &externalAuth{
+		backend: c.compileBackend(&service, nil, false),
+		method:  cmp.Or(spec.Method, http.MethodGet),
+		signIn:  spec.SignIn,
+	}
 	c.prefixFaults(faults, "Backend", noIndex)
 	if !isToken(e.method) || e.method == http.MethodConnect {
 		c.Add("Method", "must be an HTTP method")

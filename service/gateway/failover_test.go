@@ -30,7 +30,11 @@ func TestFailoverDoesNotRepeatWhatMayHaveBeenApplied(t *testing.T) {
 	inLab(t, func(l *lab) {
 		calls := 0
 		crash := func(http.ResponseWriter, *http.Request) { calls++; panic(http.ErrAbortHandler) }
-		l.serve(gateway.Route{Name: "all", Failover: true, Backends: append(to(l.startBackend("a", crash)), to(l.startBackend("b", crash))...)})
+		l.serve(gateway.Route{
+			Name:     "all",
+			Failover: true,
+			Backends: append(to(l.startBackend("a", crash)), to(l.startBackend("b", crash))...),
+		})
 		expect(l, "status", l.send("POST", "/", "order").StatusCode, 503)
 		expect(l, "calls for a POST", calls, 1)
 		l.get("/")

@@ -26,7 +26,9 @@ func (l *lab) speakH2C() {
 func (l *lab) startHTTP1Only(hosts ...string) (addrs []string) {
 	for _, host := range hosts {
 		listener := must(l.net.Host(host).Listen(l.Context(), "tcp", ":8080"))
-		server := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { io.Copy(io.Discard, r.Body) })}
+		server := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			io.Copy(io.Discard, r.Body)
+		})}
 		go server.Serve(listener)
 		l.Cleanup(func() { server.Close() })
 		addrs = append(addrs, listener.Addr().String())
@@ -36,7 +38,11 @@ func (l *lab) startHTTP1Only(hosts ...string) (addrs []string) {
 
 func TestClientsCannotEjectEndpoints(t *testing.T) {
 	inLab(t, func(l *lab) {
-		l.serve(gateway.Route{Name: "all", Timeouts: gateway.Timeouts{Request: 5 * time.Second}, Backends: to(l.startHTTP1Only("a", "b")...)})
+		l.serve(gateway.Route{
+			Name:     "all",
+			Timeouts: gateway.Timeouts{Request: 5 * time.Second},
+			Backends: to(l.startHTTP1Only("a", "b")...),
+		})
 		expect(l, "a GET is not gRPC", l.get("/", "Content-Type: application/grpc").Header.Get("Grpc-Status"), "")
 		for range 20 {
 			conn := must(l.dial("client", "80"))
@@ -48,7 +54,8 @@ func TestClientsCannotEjectEndpoints(t *testing.T) {
 		l.client = l.newClient("other")
 		l.speakH2C()
 		for range 20 {
-			expect(l, "gRPC status", l.send("POST", "/", "", "Content-Type: application/grpc").Header.Get("Grpc-Status"), "14")
+			expect(l, "gRPC status",
+				l.send("POST", "/", "", "Content-Type: application/grpc").Header.Get("Grpc-Status"), "14")
 		}
 		expect(l, "ejections by gRPC", l.gateway.Stats().Ejections, 0)
 	})
@@ -103,10 +110,14 @@ func TestClientsCannotChooseWhatBackendsAndLimitsTrust(t *testing.T) {
 		echo := l.startBackend("echo", func(w http.ResponseWriter, r *http.Request) {
 			fmt.Fprint(w, r.Header["Tenant"], r.Header["Role"], r.Header[gateway.HeaderClientCert])
 		})
-		l.open(gateway.Config{TrustedProxies: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}}, gateway.Spec{Routes: []gateway.Route{{
-			Name: "all", Backends: to(echo), Auth: &gateway.Auth{Authorize: authorize},
-			RateLimits: []gateway.RateLimit{{By: gateway.RequestKey{Header: "Tenant"}, Requests: 1, Per: time.Hour}},
-		}}})
+		l.open(gateway.Config{TrustedProxies: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}}, gateway.Spec{
+			Routes: []gateway.Route{{
+				Name: "all", Backends: to(echo), Auth: &gateway.Auth{Authorize: authorize},
+				RateLimits: []gateway.RateLimit{
+					{By: gateway.RequestKey{Header: "Tenant"}, Requests: 1, Per: time.Hour},
+				},
+			}},
+		})
 		expect(l, "headers", l.get("/", "Tenant: 1", "Role: admin", "Client-Cert: :AAAA:").text, "[real] [] []")
 		expect(l, "another tenant's name", l.get("/", "Tenant: 2").StatusCode, 429)
 		expect(l, "a method in lower case", l.send("get", "/", "").StatusCode, 400)
@@ -116,7 +127,11 @@ func TestClientsCannotChooseWhatBackendsAndLimitsTrust(t *testing.T) {
 func TestQuotaCountsOnlyWhatIsServed(t *testing.T) {
 	inLab(t, func(l *lab) {
 		statuses := func(requests int64, backends []gateway.Backend, count int) string {
-			l.setSpec(gateway.Spec{Routes: []gateway.Route{{Name: "all", Backends: backends, Quotas: []gateway.Quota{{Requests: requests, Monthly: true}}}}})
+			l.setSpec(gateway.Spec{
+				Routes: []gateway.Route{
+					{Name: "all", Backends: backends, Quotas: []gateway.Quota{{Requests: requests, Monthly: true}}},
+				},
+			})
 			var all []string
 			for range count {
 				all = append(all, fmt.Sprint(l.get("/").StatusCode))
@@ -137,7 +152,9 @@ func TestUsageOfUnlistedConsumersIsBounded(t *testing.T) {
 			return gateway.Decision{Allow: true, Consumer: r.URL.Path[1:]}, nil
 		}
 		l.open(gateway.Config{Limits: gateway.Limits{LimitKeys: 2}}, gateway.Spec{
-			Routes:    []gateway.Route{{Name: "all", Backends: to(l.startNamed("a")...), Auth: &gateway.Auth{Authorize: byPath}}},
+			Routes: []gateway.Route{
+				{Name: "all", Backends: to(l.startNamed("a")...), Auth: &gateway.Auth{Authorize: byPath}},
+			},
 			Consumers: []gateway.Consumer{{Name: "listed"}},
 		})
 		for _, name := range []string{"a", "b", "c", "d", "a", "listed"} {
@@ -154,8 +171,13 @@ func TestUsageOfUnlistedConsumersIsBounded(t *testing.T) {
 
 func TestServeHTTPKeepsTheHeadersOfMiddleware(t *testing.T) {
 	inLab(t, func(l *lab) {
-		backend := l.startBackend("b", func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Set-Cookie", "cart=1") })
-		l.open(gateway.Config{}, gateway.Spec{Listeners: []gateway.Listener{{}}, Routes: []gateway.Route{{Name: "all", Backends: to(backend)}}})
+		backend := l.startBackend("b", func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Set-Cookie", "cart=1")
+		})
+		l.open(gateway.Config{}, gateway.Spec{
+			Listeners: []gateway.Listener{{}},
+			Routes:    []gateway.Route{{Name: "all", Backends: to(backend)}},
+		})
 		w := httptest.NewRecorder()
 		w.Header().Set("Set-Cookie", "session=1")
 		l.gateway.ServeHTTP(w, httptest.NewRequest("GET", "/", nil))

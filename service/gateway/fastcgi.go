@@ -18,8 +18,9 @@ import (
 	"strings"
 )
 
-// FastCGI makes a backend a FastCGI responder, such as PHP-FPM. It gets the variables of CGI (RFC 3875) as nginx sets them, and a
-// connection for each request. A body needs a length, or gets 411: see Route.BufferRequestBody. Upgrades are not passed on.
+// FastCGI makes a backend a FastCGI responder, such as PHP-FPM. It gets the variables of CGI (RFC 3875) as nginx sets
+// them, and a connection for each request. A body needs a length, or gets 411: see Route.BufferRequestBody. Upgrades
+// are not passed on.
 type FastCGI struct {
 	Index string // the file that is added to SCRIPT_NAME if the path ends in "/"; default: none
 
@@ -64,16 +65,27 @@ func (f *FastCGI) variablesOf(x *exchange, req *outbound) map[string]string {
 		script += f.Index
 	}
 	all := map[string]string{
-		"GATEWAY_INTERFACE": "CGI/1.1", "SERVER_SOFTWARE": "gateway", "SERVER_PROTOCOL": x.request.Proto, "REDIRECT_STATUS": "200",
-		"SERVER_NAME": x.host, "SERVER_PORT": strconv.Itoa(int(x.publicPort())), "REMOTE_ADDR": x.client.String(),
-		"REQUEST_SCHEME": x.scheme, "REQUEST_URI": target, "QUERY_STRING": req.query,
-		"DOCUMENT_URI": path, "SCRIPT_NAME": script, "CONTENT_TYPE": firstValue(req.header, "Content-Type"), "HTTP_HOST": req.host,
+		"GATEWAY_INTERFACE": "CGI/1.1",
+		"SERVER_SOFTWARE":   "gateway",
+		"SERVER_PROTOCOL":   x.request.Proto,
+		"REDIRECT_STATUS":   "200",
+		"SERVER_NAME":       x.host,
+		"SERVER_PORT":       strconv.Itoa(int(x.publicPort())),
+		"REMOTE_ADDR":       x.client.String(),
+		"REQUEST_SCHEME":    x.scheme,
+		"REQUEST_URI":       target,
+		"QUERY_STRING":      req.query,
+		"DOCUMENT_URI":      path,
+		"SCRIPT_NAME":       script,
+		"CONTENT_TYPE":      firstValue(req.header, "Content-Type"),
+		"HTTP_HOST":         req.host,
 	}
 	if x.scheme == "https" {
 		all["HTTPS"] = "on"
 	}
 	for name, values := range req.header {
-		if name == "Proxy" || strings.ContainsAny(name, "_.") { // HTTP_PROXY configures clients; the others could pose as any header
+		if name == "Proxy" || strings.ContainsAny(name, "_.") {
+			// HTTP_PROXY configures clients; the others could pose as any header.
 			continue
 		}
 		separator := ", "
@@ -96,13 +108,16 @@ func (e *endpoint) roundTripFastCGI(ctx context.Context, req *outbound) (*http.R
 	if err != nil {
 		return nil, notSent, err
 	}
-	stdout := &recordReader{socket: socket, source: bufio.NewReader(conn), stopAbort: context.AfterFunc(ctx, func() { socket.Close() })}
+	stdout := &recordReader{socket: socket, source: bufio.NewReader(conn), stopAbort: context.AfterFunc(ctx, func() {
+		socket.Close()
+	})}
 	writeErr := writeFastCGIRequest(conn, req)
 	if _, isRefusal := errors.AsType[*refusal](writeErr); isRefusal || errors.Is(writeErr, errBodyNotKept) {
 		stdout.Close()
 		return nil, sent, writeErr
 	}
-	response, err := readCGIResponse(stdout, req.method, e.upstream.gateway.limits.HeaderBytes) // it may have answered early
+	// It may have answered early.
+	response, err := readCGIResponse(stdout, req.method, e.upstream.gateway.limits.HeaderBytes)
 	if err != nil {
 		stdout.Close()
 		return nil, sent, err
@@ -163,7 +178,8 @@ func encodePair(name, value string) (pair []byte) {
 	return append(append(pair, name...), value...)
 }
 
-// recordReader returns the standard output of a responder. It ends with io.EOF only after the record that ends the request.
+// recordReader returns the standard output of a responder. It ends with io.EOF only after the record that ends the
+// request.
 type recordReader struct {
 	socket    net.Conn
 	source    *bufio.Reader
@@ -219,7 +235,8 @@ func (r *recordReader) Close() error {
 	return r.socket.Close()
 }
 
-// readCGIResponse reads the header (RFC 3875 section 6). The end of the body is that of the output, whatever length is announced.
+// readCGIResponse reads the header (RFC 3875 section 6). The end of the body is that of the output, whatever length is
+// announced.
 func readCGIResponse(stdout io.ReadCloser, method string, maxHeader int) (*http.Response, error) {
 	limited := &io.LimitedReader{R: stdout, N: int64(maxHeader)}
 	text := bufio.NewReader(limited)
@@ -241,7 +258,8 @@ func readCGIResponse(stdout io.ReadCloser, method string, maxHeader int) (*http.
 		response.StatusCode = http.StatusFound
 	}
 	fields.Del("Status")
-	if method == http.MethodHead || response.StatusCode == http.StatusNoContent || response.StatusCode == http.StatusNotModified {
+	if method == http.MethodHead || response.StatusCode == http.StatusNoContent ||
+		response.StatusCode == http.StatusNotModified {
 		stdout.Close()
 		response.Body = http.NoBody
 		return response, nil

@@ -23,7 +23,8 @@ func TestFastCGI(t *testing.T) {
 		defer listener.Close()
 		go fcgi.Serve(listener, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			body := must(io.ReadAll(r.Body))
-			w.Header().Set("Seen", fmt.Sprint(r.Method, " ", r.Host, r.URL.RequestURI(), " ", fcgi.ProcessEnv(r)["SCRIPT_FILENAME"], " ",
+			w.Header().Set("Seen", fmt.Sprint(r.Method, " ", r.Host, r.URL.RequestURI(), " ",
+				fcgi.ProcessEnv(r)["SCRIPT_FILENAME"], " ",
 				len(r.Header.Get("X-Long")), r.Header.Get("X-User")))
 			w.WriteHeader(http.StatusCreated)
 			w.Write(body)

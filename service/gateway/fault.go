@@ -27,7 +27,12 @@ func (c *compiler) compileFault(spec *Fault) *Fault {
 	if spec.Delay == 0 && spec.AbortStatus == 0 {
 		c.Add("", "must have a Delay or an AbortStatus")
 	}
-	return &Fault{spec.Delay, c.checkShare("DelayShare", spec.DelayShare), spec.AbortStatus, c.checkShare("AbortShare", spec.AbortShare)}
+	return &Fault{
+		spec.Delay,
+		c.checkShare("DelayShare", spec.DelayShare),
+		spec.AbortStatus,
+		c.checkShare("AbortShare", spec.AbortShare),
+	}
 }
 
 func (f *Fault) inject(x *exchange) *refusal {

@@ -29,7 +29,8 @@ func (x *exchange) forwardRequest() *refusal {
 		}
 		a, mayRepeat, refused = x.callBackend(b, nil)
 	}
-	if x.route.fallback != nil && mayRepeat && (refused == errNoEndpoint || refused == errNoService || refused == errNoPort) {
+	if x.route.fallback != nil && mayRepeat &&
+		(refused == errNoEndpoint || refused == errNoService || refused == errNoPort) {
 		b = x.route.fallback
 		a, _, refused = x.callBackend(b, nil)
 	}
@@ -56,7 +57,8 @@ func (x *exchange) forwardRequest() *refusal {
 // callBackend returns an answer, or a refusal and whether the request may still go elsewhere.
 func (x *exchange) callBackend(b *backend, session *endpoint) (a *answer, mayRepeat bool, refused *refusal) {
 	header := x.request.Header
-	if r := x.route; (r.failover || r.fallback != nil || r.errorPages != nil) && b.changes != nil { // they are not for the next one
+	if r := x.route; (r.failover || r.fallback != nil || r.errorPages != nil) && b.changes != nil {
+		// They are not for the next one.
 		header = header.Clone()
 	}
 	c, refused := x.newCall(b, header)
@@ -71,7 +73,8 @@ func (x *exchange) callBackend(b *backend, session *endpoint) (a *answer, mayRep
 		return nil, false, refusalOfContext(x.ctx)
 	}
 	x.offerLogin(c)
-	// The server writes "100 Continue" from the goroutine that reads the body, and nothing else may be written meanwhile.
+	// The server writes "100 Continue" from the goroutine that reads the body, and nothing else may be written
+	// meanwhile.
 	if !c.expectsContinue() && !c.isHedged() && x.request.ProtoAtLeast(1, 1) {
 		c.interim = x.sendInterimResponse
 	}
@@ -80,7 +83,8 @@ func (x *exchange) callBackend(b *backend, session *endpoint) (a *answer, mayRep
 	if c.last != nil {
 		x.endpoint = c.last.addr
 	}
-	return a, refused != nil && x.ctx.Err() == nil && c.body.canReplay() && (c.isIdempotent() || !c.mayBeApplied), refused
+	return a, refused != nil && x.ctx.Err() == nil && c.body.canReplay() &&
+		(c.isIdempotent() || !c.mayBeApplied), refused
 }
 
 // newCall prepares the request for a backend. It may change header.
@@ -88,8 +92,15 @@ func (x *exchange) newCall(b *backend, header http.Header) (*call, *refusal) {
 	r, rewrite := x.request, x.route.changes.rewrite
 	c := &call{
 		outbound: outbound{
-			method: r.Method, host: r.Host, path: x.path, query: r.URL.RawQuery, hasQuery: r.URL.RawQuery != "" || r.URL.ForceQuery,
-			header: header, body: x.body, upgrade: x.upgrade, isGRPC: x.isGRPC,
+			method:   r.Method,
+			host:     r.Host,
+			path:     x.path,
+			query:    r.URL.RawQuery,
+			hasQuery: r.URL.RawQuery != "" || r.URL.ForceQuery,
+			header:   header,
+			body:     x.body,
+			upgrade:  x.upgrade,
+			isGRPC:   x.isGRPC,
 		},
 		upstream: x.snapshot.upstreams[b.upstream], retry: x.route.retry, timeout: x.route.timeouts.Backend,
 	}
@@ -120,7 +131,8 @@ func (x *exchange) sendInterimResponse(response *http.Response) {
 	maps.Copy(h, final)
 }
 
-// relayAnswer sends a backend's response to the client. It may be a stream, so what has come is sent before more is awaited.
+// relayAnswer sends a backend's response to the client. It may be a stream, so what has come is sent before more is
+// awaited.
 func (x *exchange) relayAnswer(a *answer) *refusal {
 	if limit := x.route.maxResponseBody; limit > 0 && a.ContentLength > limit && a.Body != http.NoBody {
 		return errResponseTooLarge

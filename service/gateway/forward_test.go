@@ -28,7 +28,8 @@ func TestForwardsRequestAndResponse(t *testing.T) {
 			body := strings.Repeat("0123456", size/7+1)[:size]
 			got := l.send("POST", "/a%2Fb//c?q=%zz;x", body)
 			expect(l, "status", got.StatusCode, http.StatusCreated)
-			expect(l, "request", got.Header.Get("Seen"), string(all.Backends[0].Protocol)[:6]+" POST shop.test /a%2Fb//c?q=%zz;x")
+			expect(l, "request", got.Header.Get("Seen"),
+				string(all.Backends[0].Protocol)[:6]+" POST shop.test /a%2Fb//c?q=%zz;x")
 			expect(l, "guessed type", got.Header.Get("Content-Type"), "")
 			expect(l, "body is the same", got.text == body, true)
 			chunked := l.beginRequest("POST", "/", io.MultiReader(strings.NewReader(body)))
@@ -40,12 +41,16 @@ func TestForwardsRequestAndResponse(t *testing.T) {
 func TestTargetIsSentByteForByte(t *testing.T) {
 	for _, protocol := range []gateway.BackendProtocol{gateway.HTTP1, gateway.HTTP2} {
 		inLab(t, func(l *lab) {
-			l.serve(routeMakerFor(protocol)(gateway.Route{}, l.startBackend("echo", func(w http.ResponseWriter, r *http.Request) {
-				io.WriteString(w, r.RequestURI)
-			})))
+			l.serve(routeMakerFor(protocol)(gateway.Route{},
+				l.startBackend("echo", func(w http.ResponseWriter, r *http.Request) {
+					io.WriteString(w, r.RequestURI)
+				})))
 			w := l.dialWire("80")
-			for _, target := range []string{"/", "/?", "//", "//a//b/", "/%61%2f", "/a|b%2F", "//a|b%2F%3B", "/a;v=1?x=%&y=|", "/ü", "/.well-known"} {
-				expect(l, string(protocol), w.say("GET "+target+" HTTP/1.1\r\nHost: shop.test\r\n\r\n").hearReply().text, target)
+			for _, target := range []string{
+				"/", "/?", "//", "//a//b/", "/%61%2f", "/a|b%2F", "//a|b%2F%3B", "/a;v=1?x=%&y=|", "/ü", "/.well-known",
+			} {
+				expect(l, string(protocol),
+					w.say("GET "+target+" HTTP/1.1\r\nHost: shop.test\r\n\r\n").hearReply().text, target)
 			}
 		})
 	}
@@ -53,12 +58,13 @@ func TestTargetIsSentByteForByte(t *testing.T) {
 
 func TestResponsesWithoutBodyMayAnnounceALength(t *testing.T) {
 	inEachVersion(t, func(l *lab, route routeMaker) {
-		l.serve(route(gateway.Route{MaxResponseBody: 10}, l.startBackend("files", func(w http.ResponseWriter, r *http.Request) {
-			w.Header().Set("Content-Length", "5000")
-			if r.Method == "GET" {
-				w.WriteHeader(http.StatusNotModified)
-			}
-		})))
+		l.serve(route(gateway.Route{MaxResponseBody: 10},
+			l.startBackend("files", func(w http.ResponseWriter, r *http.Request) {
+				w.Header().Set("Content-Length", "5000")
+				if r.Method == "GET" {
+					w.WriteHeader(http.StatusNotModified)
+				}
+			})))
 		head := l.send("HEAD", "/", "")
 		expect(l, "HEAD", fmt.Sprint(head.StatusCode, head.ContentLength), "200 5000")
 		expect(l, "GET", l.beginRequest("GET", "/", nil).StatusCode, http.StatusNotModified)
@@ -128,11 +134,15 @@ func TestEarlyHintsArriveBeforeTheResponse(t *testing.T) {
 		})))
 		for _, body := range []string{"", "form"} {
 			start, hints := time.Now(), ""
-			ctx := httptrace.WithClientTrace(l.Context(), &httptrace.ClientTrace{Got1xxResponse: func(code int, h textproto.MIMEHeader) error {
-				hints += fmt.Sprint(code, h["Link"], time.Since(start).Round(time.Second), " ")
-				return nil
-			}})
-			response := must(l.client.Do(must(http.NewRequestWithContext(ctx, "POST", "http://shop.test/", strings.NewReader(body)))))
+			ctx := httptrace.WithClientTrace(l.Context(), &httptrace.ClientTrace{
+				Got1xxResponse: func(code int, h textproto.MIMEHeader) error {
+					hints += fmt.Sprint(code, h["Link"], time.Since(start).Round(time.Second), " ")
+					return nil
+				},
+			})
+			response := must(l.client.Do(
+				must(http.NewRequestWithContext(ctx, "POST", "http://shop.test/", strings.NewReader(body))),
+			))
 			response.Body.Close()
 			expect(l, "hints", hints, "103 [</a.css>] 0s 103 [</b.js>] 0s ")
 			expect(l, "Link of the response", response.Header.Get("Link"), "")
@@ -145,14 +155,15 @@ func TestBackendDecidesOn100Continue(t *testing.T) {
 	const upload = " HTTP/1.1\r\nHost: shop.test\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n"
 	for _, protocol := range []gateway.BackendProtocol{gateway.HTTP1, gateway.HTTP2} {
 		inLab(t, func(l *lab) {
-			l.serve(routeMakerFor(protocol)(gateway.Route{}, l.startBackend("files", func(w http.ResponseWriter, r *http.Request) {
-				time.Sleep(100 * time.Millisecond)
-				if r.URL.Path == "/full" {
-					w.WriteHeader(http.StatusInsufficientStorage)
-				} else {
-					echoRequestBody(w, r)
-				}
-			})))
+			l.serve(routeMakerFor(protocol)(gateway.Route{},
+				l.startBackend("files", func(w http.ResponseWriter, r *http.Request) {
+					time.Sleep(100 * time.Millisecond)
+					if r.URL.Path == "/full" {
+						w.WriteHeader(http.StatusInsufficientStorage)
+					} else {
+						echoRequestBody(w, r)
+					}
+				})))
 			w, start := l.dialWire("80"), time.Now()
 			expect(l, "interim status", w.say("PUT /"+upload).hearReply().StatusCode, http.StatusContinue)
 			l.expectElapsed("100 Continue", start, 100*time.Millisecond)
@@ -163,7 +174,8 @@ func TestBackendDecidesOn100Continue(t *testing.T) {
 	inLab(t, func(l *lab) {
 		l.serve(gateway.Route{Name: "old", Backends: to(l.startWireBackend("old", answerEach(plainOK)))})
 		w, start := l.dialWire("80"), time.Now()
-		expect(l, "for a backend that ignores Expect", w.say("PUT /"+upload).hearReply().StatusCode, http.StatusContinue)
+		expect(l, "for a backend that ignores Expect",
+			w.say("PUT /"+upload).hearReply().StatusCode, http.StatusContinue)
 		l.expectElapsed("100 Continue", start, time.Second)
 		expect(l, "body", w.say("data").hearReply().text, "ok")
 	})
@@ -192,7 +204,10 @@ func TestRequestAndResponseStreamAtTheSameTime(t *testing.T) {
 func TestSizeLimits(t *testing.T) {
 	inEachVersion(t, func(l *lab, route routeMaker) {
 		const limit = 100_000
-		l.serve(route(gateway.Route{MaxRequestBody: limit, MaxResponseBody: limit}, l.startBackend("sizes", func(w http.ResponseWriter, r *http.Request) {
+		l.serve(route(gateway.Route{
+			MaxRequestBody:  limit,
+			MaxResponseBody: limit,
+		}, l.startBackend("sizes", func(w http.ResponseWriter, r *http.Request) {
 			if n, err := io.Copy(io.Discard, r.Body); n > limit {
 				l.Errorf("the backend has got %d bytes", n)
 			} else if err != nil {
@@ -209,7 +224,8 @@ func TestSizeLimits(t *testing.T) {
 		})))
 		most := strings.Repeat("x", limit)
 		expect(l, "both at the limit", len(l.send("POST", "/announced", most).text), limit)
-		expect(l, "both at the limit, streamed", len(must(io.ReadAll(l.beginRequest("POST", "/", io.MultiReader(strings.NewReader(most))).Body))), limit)
+		expect(l, "both at the limit, streamed",
+			len(must(io.ReadAll(l.beginRequest("POST", "/", io.MultiReader(strings.NewReader(most))).Body))), limit)
 		expect(l, "long request", l.send("POST", "/", most+"x").StatusCode, http.StatusRequestEntityTooLarge)
 		streamed := l.beginRequest("POST", "/", io.MultiReader(strings.NewReader(most+"x")))
 		expect(l, "long request, streamed", streamed.StatusCode, http.StatusRequestEntityTooLarge)
@@ -228,7 +244,8 @@ func TestEarlyAnswerEndsAnUpload(t *testing.T) {
 			w.WriteHeader(http.StatusForbidden)
 		})))
 		start := time.Now()
-		expect(l, "status", l.beginRequest("POST", "/", &pacedUpload{l.Context(), 1000, 1e6, time.Second}).StatusCode, http.StatusForbidden)
+		expect(l, "status", l.beginRequest("POST", "/", &pacedUpload{l.Context(), 1000, 1e6, time.Second}).StatusCode,
+			http.StatusForbidden)
 		time.Sleep(6 * time.Second)
 		expect(l, "in flight", l.settledStats().InFlight, 0)
 		l.expectElapsed("the end", start, 6*time.Second)
@@ -268,14 +285,17 @@ func TestInterimResponsesKeepALongRequestAlive(t *testing.T) {
 			})),
 		}})
 		interims := 0
-		ctx := httptrace.WithClientTrace(l.Context(), &httptrace.ClientTrace{Got1xxResponse: func(int, textproto.MIMEHeader) error {
-			interims++
-			return nil
-		}})
+		ctx := httptrace.WithClientTrace(l.Context(), &httptrace.ClientTrace{
+			Got1xxResponse: func(int, textproto.MIMEHeader) error {
+				interims++
+				return nil
+			},
+		})
 		response := must(l.client.Do(must(http.NewRequestWithContext(ctx, "POST", "http://shop.test/", nil))))
 		response.Body.Close()
 		expect(l, "status and interim responses", fmt.Sprint(response.StatusCode, interims), "200 80")
-		expect(l, "where they are not passed on", l.send("POST", "/", "x", "Expect: 100-continue").StatusCode, http.StatusOK)
+		expect(l, "where they are not passed on",
+			l.send("POST", "/", "x", "Expect: 100-continue").StatusCode, http.StatusOK)
 	})
 }
 

@@ -29,7 +29,8 @@ func isProxyHeader(name string) bool {
 	return strings.HasPrefix(name, "X-Forwarded-")
 }
 
-// isDisguised reports whether a header becomes a protected one on servers that treat "_" as "-", as CGI does, and "." too, as PHP does.
+// isDisguised reports whether a header becomes a protected one on servers that treat "_" as "-", as CGI does, and "."
+// too, as PHP does.
 func isDisguised(name string, isProtected func(string) bool) bool {
 	return (strings.IndexByte(name, '_') >= 0 || strings.IndexByte(name, '.') >= 0) &&
 		isProtected(http.CanonicalHeaderKey(dashLookalikes.Replace(name)))
@@ -108,7 +109,8 @@ func (x *exchange) cleanHeaders() {
 		x.believeProxy()
 	}
 	dropHeaders(r.Header, func(name string) bool {
-		return isFramingHeader(name) || isIdentityHeader(name) || !x.isPeerProxy && isProxyHeader(name) || isDisguised(name, isGatewayHeader)
+		return isFramingHeader(name) || isIdentityHeader(name) || !x.isPeerProxy && isProxyHeader(name) ||
+			isDisguised(name, isGatewayHeader)
 	})
 	if wantsTrailers { // gRPC servers insist on it
 		r.Header["Te"] = []string{"trailers"}
@@ -163,7 +165,9 @@ func (x *exchange) addForwardedHeaders() {
 		id = newRequestID()
 	}
 	values := []string{hops, x.scheme, r.Host, strconv.Itoa(int(x.publicPort())), client, id}
-	for i, name := range [...]string{"X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port", "X-Real-Ip", "X-Request-Id"} {
+	for i, name := range [...]string{
+		"X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port", "X-Real-Ip", "X-Request-Id",
+	} {
 		if values[i] != "" && (i == 0 || r.Header[name] == nil) {
 			r.Header[name] = values[i : i+1 : i+1]
 		}
@@ -189,7 +193,8 @@ func newRequestID() string {
 // traceID returns the trace of a W3C traceparent header, or "" if that is invalid.
 func traceID(parent string) string {
 	const length = len("00-0123456789abcdef0123456789abcdef-0123456789abcdef-01")
-	if len(parent) < length || len(parent) > length && (parent[:2] == "00" || parent[length] != '-') || parent[:2] == "ff" {
+	if len(parent) < length || len(parent) > length && (parent[:2] == "00" || parent[length] != '-') ||
+		parent[:2] == "ff" {
 		return ""
 	}
 	for i := range length {

@@ -8,7 +8,9 @@ type frameScanner struct {
 }
 
 // scanFrames takes the next bytes. ended, if it is not nil, gets the last byte of each frame.
-func (s *frameScanner) scanFrames(p []byte, headerSize int, payloadSize func(header []byte) int64, ended func(last byte)) {
+func (s *frameScanner) scanFrames(
+	p []byte, headerSize int, payloadSize func(header []byte) int64, ended func(last byte),
+) {
 	for len(p) > 0 {
 		n := int(min(s.left, int64(len(p))))
 		s.left -= int64(n)

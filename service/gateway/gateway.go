@@ -80,8 +80,8 @@ func newSnapshot(routes *Routes) *snapshot {
 
 var errClosed = fmt.Errorf("gateway: %w", clusterparts.ErrClosed)
 
-// Open starts a gateway with cfg.Routes. The error joins a [*clusterparts.FieldError] for each invalid field, or is that of
-// [Gateway.SetRoutes]. After an error nothing is left open.
+// Open starts a gateway with cfg.Routes. The error joins a [*clusterparts.FieldError] for each invalid field, or is
+// that of [Gateway.SetRoutes]. After an error nothing is left open.
 func Open(cfg Config) (*Gateway, error) {
 	limits, err := checkConfig(&cfg)
 	if err != nil {
@@ -121,12 +121,13 @@ func Open(cfg Config) (*Gateway, error) {
 	return g, nil
 }
 
-// SetRoutes replaces all routes at once. When it returns nil, every new request and connection sees them. Sockets whose address
-// stays are not touched. Requests in progress finish under the old routes; upgraded connections and streams live on, for
-// Limits.Drain if their route or endpoint is gone.
+// SetRoutes replaces all routes at once. When it returns nil, every new request and connection sees them. Sockets whose
+// address stays are not touched. Requests in progress finish under the old routes; upgraded connections and streams
+// live on, for Limits.Drain if their route or endpoint is gone.
 //
 // After an error the old routes are still served. It joins a [*ListenError] for each address that cannot be bound and a
-// [*clusterparts.FieldError] for each listener that needs something that Config lacks, or wraps [clusterparts.ErrClosed].
+// [*clusterparts.FieldError] for each listener that needs something that Config lacks, or wraps
+// [clusterparts.ErrClosed].
 func (g *Gateway) SetRoutes(routes *Routes) error {
 	if err := g.checkRoutesFit(routes); err != nil {
 		return err
@@ -180,8 +181,9 @@ func (g *Gateway) checkRoutesFit(routes *Routes) error {
 // Routes returns what the gateway serves now.
 func (g *Gateway) Routes() *Routes { return g.snapshot.Load().Routes }
 
-// ServeHTTP serves a request by the listeners that have no Addr. It does not change r. As [net/http/httputil.ReverseProxy] does, it
-// breaks a response off by the panic [http.ErrAbortHandler], which http.Server expects.
+// ServeHTTP serves a request by the listeners that have no Addr. It does not change r. As
+// [net/http/httputil.ReverseProxy] does, it breaks a response off by the panic [http.ErrAbortHandler], which
+// http.Server expects.
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	own := r.WithContext(r.Context()) // not Clone: the server fills in the trailers later
 	own.URL, own.Header = new(*r.URL), http.Header{}
@@ -214,16 +216,17 @@ func (g *Gateway) Addr() netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// Ready reports whether a load balancer should send clients here: the gateway has routes, is not shutting down, and is synced if
-// the routes lead to services.
+// Ready reports whether a load balancer should send clients here: the gateway has routes, is not shutting down, and is
+// synced if the routes lead to services.
 func (g *Gateway) Ready() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.draining.Err() == nil && len(g.Routes().ports) > 0 && (g.synced || len(g.byService) == 0)
 }
 
-// Shutdown stops listening, gives the requests in progress, upgraded connections and streams up to Limits.Drain, and then closes
-// the gateway. A connection that has had no request yet gets 2 s to send one. If ctx ends first, it closes it at once and returns ctx's error.
+// Shutdown stops listening, gives the requests in progress, upgraded connections and streams up to Limits.Drain, and
+// then closes the gateway. A connection that has had no request yet gets 2 s to send one. If ctx ends first, it closes
+// it at once and returns ctx's error.
 func (g *Gateway) Shutdown(ctx context.Context) error {
 	defer context.AfterFunc(ctx, g.stop)()
 	defer time.AfterFunc(g.limits.Drain, g.stop).Stop()
@@ -238,8 +241,8 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 	return err
 }
 
-// Close stops the gateway at once, and returns when its sockets are closed and its requests have ended. It may be called any number
-// of times, from any goroutine except from within a request.
+// Close stops the gateway at once, and returns when its sockets are closed and its requests have ended. It may be
+// called any number of times, from any goroutine except from within a request.
 func (g *Gateway) Close() error {
 	g.once.Do(func() {
 		g.stop()

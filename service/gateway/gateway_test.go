@@ -40,9 +40,11 @@ func TestSetRoutesChangesAllOrNothing(t *testing.T) {
 		own, backends := host.Addr().String(), l.startNamed("old", "new")
 		l.open(gateway.Config{}, specOn(backends[0], own+":80"))
 		before := l.gateway.Routes()
-		for _, addrs := range [][]string{{":81", ":82"}, {":81", ":80"}} { // for the second, the old socket has to make way first
+		for _, addrs := range [][]string{{":81", ":82"}, {":81", ":80"}} {
+			// For the second, the old socket has to make way first.
 			err := l.gateway.SetRoutes(must(gateway.NewRoutes(specOn(backends[1], addrs...))))
-			if failed, ok := errors.AsType[*gateway.ListenError](err); !ok || failed.Addr != addrs[1] || failed.Listeners[0] != "on "+addrs[1] {
+			failed, ok := errors.AsType[*gateway.ListenError](err)
+			if !ok || failed.Addr != addrs[1] || failed.Listeners[0] != "on "+addrs[1] {
 				l.Fatalf("got %v, want a ListenError for %s", err, addrs[1])
 			}
 			expect(l, "routes", l.gateway.Routes(), before)
@@ -51,12 +53,16 @@ func TestSetRoutesChangesAllOrNothing(t *testing.T) {
 			expect(l, "port 81 is closed", err != nil, true)
 		}
 		for _, spec := range []gateway.Spec{
-			{Listeners: []gateway.Listener{{Addr: ":81", ProxyProtocol: true}}}, {Listeners: []gateway.Listener{{Addr: ":81", TLS: &gateway.ServerTLS{}}}},
+			{Listeners: []gateway.Listener{{Addr: ":81", ProxyProtocol: true}}},
+			{Listeners: []gateway.Listener{{Addr: ":81", TLS: &gateway.ServerTLS{}}}},
 		} {
 			_, ok := errors.AsType[*clusterparts.FieldError](l.gateway.SetRoutes(must(gateway.NewRoutes(spec))))
 			expect(l, "a FieldError for what Config lacks", ok, true)
 		}
-		_, err := gateway.Open(gateway.Config{Network: host, Routes: must(gateway.NewRoutes(specOn(backends[0], ":81", ":82")))})
+		_, err := gateway.Open(gateway.Config{
+			Network: host,
+			Routes:  must(gateway.NewRoutes(specOn(backends[0], ":81", ":82"))),
+		})
 		expect(l, "Open fails", err != nil, true)
 
 		l.setSpec(specOn(backends[0], own+":81", ":0"))
@@ -76,7 +82,10 @@ func TestSocketMayChangeItsProtocol(t *testing.T) {
 		l.open(gateway.Config{}, gateway.Spec{Listeners: []gateway.Listener{{Addr: ":443"}}, Routes: routes})
 		plain := l.dialWire("443")
 		expect(l, "before", plain.askHost("a").text, "a")
-		l.setSpec(gateway.Spec{Listeners: []gateway.Listener{httpsOn443("", newTestAuthority("ca").serverFor("a"))}, Routes: routes})
+		l.setSpec(gateway.Spec{
+			Listeners: []gateway.Listener{httpsOn443("", newTestAuthority("ca").serverFor("a"))},
+			Routes:    routes,
+		})
 		got := plain.askHost("a")
 		expect(l, "status and close without TLS", fmt.Sprint(got.StatusCode, got.Close), "421 true")
 		expect(l, "with TLS", l.dialTLSWire(&tls.Config{InsecureSkipVerify: true}).askHost("a").text, "a")
@@ -85,10 +94,20 @@ func TestSocketMayChangeItsProtocol(t *testing.T) {
 
 // setPods makes hosts the endpoints of the service "shop/web". Those before firstReady are terminating.
 func (l *lab) setPods(firstReady int, hosts ...string) {
-	slice := &clusterparts.EndpointSlice{Namespace: "shop", Name: "web-1", Service: "web", Ports: []clusterparts.EndpointPort{{Port: 8080}}}
+	slice := &clusterparts.EndpointSlice{
+		Namespace: "shop",
+		Name:      "web-1",
+		Service:   "web",
+		Ports:     []clusterparts.EndpointPort{{Port: 8080}},
+	}
 	for i, host := range hosts {
 		slice.Endpoints = append(slice.Endpoints,
-			clusterparts.Endpoint{Addr: l.net.Host(host).Addr(), Ready: i >= firstReady, Serving: true, Terminating: i < firstReady})
+			clusterparts.Endpoint{
+				Addr:        l.net.Host(host).Addr(),
+				Ready:       i >= firstReady,
+				Serving:     true,
+				Terminating: i < firstReady,
+			})
 	}
 	if err := l.gateway.SetService(clusterparts.Service{
 		Namespace: "shop", Name: "web", VIPs: []netip.Addr{netip.MustParseAddr("10.96.0.1")},
@@ -131,15 +150,18 @@ func TestRollingChangeOfAllEndpointsAndRoutesFailsNoRequest(t *testing.T) {
 		servers := map[string]*http.Server{}
 		startPod := func(i int) string {
 			host := fmt.Sprint("pod", i)
-			server := &http.Server{Protocols: new(http.Protocols), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				if r.URL.Path == "/ws" {
-					echoWebSocket.ServeHTTP(w, r)
-					return
-				}
-				applied.Add(1)
-				time.Sleep(20 * time.Millisecond)
-				echoRequestBody(w, r)
-			})}
+			server := &http.Server{
+				Protocols: new(http.Protocols),
+				Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					if r.URL.Path == "/ws" {
+						echoWebSocket.ServeHTTP(w, r)
+						return
+					}
+					applied.Add(1)
+					time.Sleep(20 * time.Millisecond)
+					echoRequestBody(w, r)
+				}),
+			}
 			server.Protocols.SetHTTP1(true)
 			server.Protocols.SetUnencryptedHTTP2(true)
 			go server.Serve(must(l.net.Host(host).Listen(l.Context(), "tcp", ":8080")))
@@ -149,7 +171,8 @@ func TestRollingChangeOfAllEndpointsAndRoutesFailsNoRequest(t *testing.T) {
 		}
 		setRoutes := func(i int) {
 			r := route(gateway.Route{Name: fmt.Sprint("v", i)})
-			r.Backends[0].Service, r.Backends[0].Balance.MaxInFlight = "shop/web", 1000+i/2 // other settings have other connections
+			// Other settings have other connections.
+			r.Backends[0].Service, r.Backends[0].Balance.MaxInFlight = "shop/web", 1000+i/2
 			l.setSpec(gateway.Spec{Routes: []gateway.Route{r}})
 		}
 		l.serve()
@@ -169,7 +192,8 @@ func TestRollingChangeOfAllEndpointsAndRoutesFailsNoRequest(t *testing.T) {
 		clients.Go(func() {
 			for first := l.dialWebSocket("/ws"); !isOver.Load(); {
 				fresh := l.dialWebSocket("/ws")
-				expect(l, "echoes of an old and a new WebSocket", isEchoed(first, "old") && isEchoed(fresh, "new"), true)
+				expect(l, "echoes of an old and a new WebSocket",
+					isEchoed(first, "old") && isEchoed(fresh, "new"), true)
 				fresh.Close()
 			}
 		})
@@ -191,7 +215,8 @@ func TestRollingChangeOfAllEndpointsAndRoutesFailsNoRequest(t *testing.T) {
 	})
 }
 
-// busyGateway has a request, an upload, a WebSocket, a TCP stream and a UDP session in progress, and idle connections on all sides.
+// busyGateway has a request, an upload, a WebSocket, a TCP stream and a UDP session in progress, and idle connections
+// on all sides.
 type busyGateway struct {
 	request, upload, stream *wire
 	backendConns            atomic.Int64
@@ -216,7 +241,9 @@ func (l *lab) openBusyGateway() *busyGateway {
 			}
 		}),
 		ConnState: func(_ net.Conn, state http.ConnState) {
-			b.backendConns.Add(map[http.ConnState]int64{http.StateNew: 1, http.StateClosed: -1, http.StateHijacked: -1}[state])
+			b.backendConns.Add(
+				map[http.ConnState]int64{http.StateNew: 1, http.StateClosed: -1, http.StateHijacked: -1}[state],
+			)
 		},
 	}
 	server.Protocols.SetHTTP1(true)
@@ -231,9 +258,13 @@ func (l *lab) openBusyGateway() *busyGateway {
 			{Addr: ":80"}, httpsOn443("", newTestAuthority("ca").serverFor("a")),
 			{Name: "tcp", Addr: ":5432", Protocol: gateway.TCP}, {Name: "udp", Addr: ":53", Protocol: gateway.UDP},
 		},
-		Routes: []gateway.Route{{Name: "one", Backends: to(web)}, routeMakerFor(gateway.HTTP2)(gateway.Route{Hosts: []string{"two"}}, web)},
+		Routes: []gateway.Route{
+			{Name: "one", Backends: to(web)},
+			routeMakerFor(gateway.HTTP2)(gateway.Route{Hosts: []string{"two"}}, web),
+		},
 		Streams: []gateway.StreamRoute{
-			{Name: "tcp", Listeners: []string{"tcp"}, Backends: to(echo)}, {Name: "udp", Listeners: []string{"udp"}, Backends: to(dns)},
+			{Name: "tcp", Listeners: []string{"tcp"}, Backends: to(echo)},
+			{Name: "udp", Listeners: []string{"udp"}, Backends: to(dns)},
 		},
 	})
 	b.request = l.dialWire("80").say("GET /slow HTTP/1.1\r\nHost: one\r\n\r\n")
@@ -323,12 +354,18 @@ func TestServeHTTPUnderTheApplicationsServer(t *testing.T) {
 				echoRequestBody(w, r)
 			}
 		})
-		l.open(gateway.Config{}, gateway.Spec{Listeners: []gateway.Listener{{}}, Routes: []gateway.Route{route(gateway.Route{}, backend)}})
-		server := &http.Server{Protocols: new(http.Protocols), Handler: http.StripPrefix("/app", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			before := fmt.Sprint(r.Header, r.URL, r.Host)
-			l.gateway.ServeHTTP(w, r)
-			expect(l, "the request afterwards", fmt.Sprint(r.Header, r.URL, r.Host), before)
-		}))}
+		l.open(gateway.Config{}, gateway.Spec{
+			Listeners: []gateway.Listener{{}},
+			Routes:    []gateway.Route{route(gateway.Route{}, backend)},
+		})
+		server := &http.Server{
+			Protocols: new(http.Protocols),
+			Handler: http.StripPrefix("/app", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				before := fmt.Sprint(r.Header, r.URL, r.Host)
+				l.gateway.ServeHTTP(w, r)
+				expect(l, "the request afterwards", fmt.Sprint(r.Header, r.URL, r.Host), before)
+			})),
+		}
 		server.Protocols.SetHTTP1(true)
 		server.Protocols.SetUnencryptedHTTP2(true)
 		go server.Serve(must(l.net.Host("gateway").Listen(l.Context(), "tcp", ":80")))
@@ -338,7 +375,8 @@ func TestServeHTTPUnderTheApplicationsServer(t *testing.T) {
 		expect(l, "answer", got.Header.Get("Seen")+" "+got.text, "/x "+l.net.Host("client").Addr().String()+" body")
 		_, err := io.ReadAll(l.beginRequest("GET", "/app/broken", nil).Body)
 		expect(l, "a broken response is an error", err != nil, true)
-		expect(l, "slow upload", l.beginRequest("PUT", "/app/x", &pacedUpload{l.Context(), 1, 1000, 7 * time.Second}).StatusCode, 408)
+		expect(l, "slow upload",
+			l.beginRequest("PUT", "/app/x", &pacedUpload{l.Context(), 1, 1000, 7 * time.Second}).StatusCode, 408)
 		recorder := httptest.NewRecorder()
 		l.gateway.ServeHTTP(recorder, httptest.NewRequest("PUT", "/x", strings.NewReader("recorded")))
 		expect(l, "without a server", recorder.Body.String(), "recorded")
@@ -370,7 +408,10 @@ func TestTenThousandReloadsLeaveHeapAndGoroutinesFlat(t *testing.T) {
 				}
 				l.setSpec(gateway.Spec{
 					Listeners: []gateway.Listener{{Addr: ":80"}, {Addr: fmt.Sprint(":", 1000+i/10), TLS: server}},
-					Routes:    []gateway.Route{{Name: fmt.Sprint("v", i), Backends: []gateway.Backend{changing}}, {Name: "chat", Backends: to(addr)}},
+					Routes: []gateway.Route{
+						{Name: fmt.Sprint("v", i), Backends: []gateway.Backend{changing}},
+						{Name: "chat", Backends: to(addr)},
+					},
 				})
 				if i%10 == 0 {
 					expect(l, "status", l.get("/").StatusCode, http.StatusOK)

@@ -53,7 +53,9 @@ func grpcDeadline(h http.Header, start time.Time) time.Time {
 	if timeout == "" {
 		return time.Time{}
 	}
-	units := [...]time.Duration{time.Hour, time.Minute, time.Second, time.Millisecond, time.Microsecond, time.Nanosecond}
+	units := [...]time.Duration{
+		time.Hour, time.Minute, time.Second, time.Millisecond, time.Microsecond, time.Nanosecond,
+	}
 	unit := strings.IndexByte("HMSmun", timeout[len(timeout)-1])
 	count, err := strconv.ParseUint(timeout[:len(timeout)-1], 10, 63)
 	if unit < 0 || err != nil || time.Duration(count) > math.MaxInt64/units[unit] {
@@ -67,8 +69,8 @@ func isGRPCServerError(code string) bool {
 	return code == "2" || code == "4" || code == "13" || code == "14" || code == "15"
 }
 
-// maybeTranslateGRPCWeb turns a gRPC-Web request into a gRPC request, and its response back. Browsers cannot read trailers, so they
-// get them as a last message; the text form is the same in base64.
+// maybeTranslateGRPCWeb turns a gRPC-Web request into a gRPC request, and its response back. Browsers cannot read
+// trailers, so they get them as a last message; the text form is the same in base64.
 func maybeTranslateGRPCWeb(x *exchange) {
 	if x.request.Method != http.MethodPost {
 		return
@@ -148,7 +150,8 @@ func (w *grpcWebWriter) WriteHeader(status int) {
 		w.hasHeader = true
 		suffix, w.isGRPC = cutMediaType(firstValue(h, "Content-Type"), grpcType)
 		if w.isGRPC {
-			h["Content-Type"], w.announced = []string{w.mediaType + suffix}, slices.Collect(headerElements(h["Trailer"]))
+			h["Content-Type"], w.announced =
+				[]string{w.mediaType + suffix}, slices.Collect(headerElements(h["Trailer"]))
 			delete(h, "Trailer")
 			delete(h, "Content-Length")
 		}

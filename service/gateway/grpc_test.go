@@ -24,7 +24,8 @@ func (l *lab) startGRPCEcho() string {
 		if err != nil {
 			return
 		}
-		expect(l, "request", fmt.Sprint(r.Proto, r.Header["Content-Type"], r.Header["Te"]), "HTTP/2.0[application/grpc+proto] [trailers]")
+		expect(l, "request", fmt.Sprint(r.Proto, r.Header["Content-Type"], r.Header["Te"]),
+			"HTTP/2.0[application/grpc+proto] [trailers]")
 		w.Header().Set("Content-Type", "application/grpc+proto")
 		if r.URL.Path == "/missing" {
 			w.Header().Set("Grpc-Status", "5")
@@ -48,14 +49,19 @@ func TestGRPCGetsEveryOutcomeAsAStatus(t *testing.T) {
 		l.serve(
 			gateway.Route{Name: "echo", Hosts: []string{"shop.test"}, Backends: to(l.startGRPCEcho())},
 			gateway.Route{Name: "dead", Hosts: []string{"dead.test"}, Backends: to(l.closedAddr("dead"))},
-			gateway.Route{Name: "slow", Hosts: []string{"slow.test"}, Backends: to(l.startBackend("slow", l.hangUntilEnd))},
+			gateway.Route{
+				Name:     "slow",
+				Hosts:    []string{"slow.test"},
+				Backends: to(l.startBackend("slow", l.hangUntilEnd)),
+			},
 		)
 		for target, want := range map[string]string{ // in the header, and in the trailer
 			"/echo": "[] [0]", "/missing": "[5] []", "/dies": "[] [14]",
 			"http://dead.test/": "[14] []", "http://slow.test/": "[4] []", "http://other.test/": "[12] []",
 		} {
 			got := l.send("POST", target, grpcFrame(0, "hi"), "Content-Type: application/grpc+proto", "Te: trailers")
-			expect(l, target, fmt.Sprint(got.StatusCode, got.Header["Grpc-Status"], got.Trailer["Grpc-Status"]), "200 "+want)
+			expect(l, target, fmt.Sprint(got.StatusCode, got.Header["Grpc-Status"], got.Trailer["Grpc-Status"]),
+				"200 "+want)
 		}
 		expect(l, "errors", l.settledStats().Routes["echo"].ServerErrors, 1)
 	})
@@ -77,24 +83,30 @@ func TestGRPCWebIsTranslated(t *testing.T) {
 					l.useH2C()
 				}
 				l.serve(gateway.Route{Name: "echo", GRPCWeb: true, Backends: to(l.startGRPCEcho())})
-				contentType, first, second := "application/grpc-"+form+"+proto", grpcFrame(0, "hi"), grpcFrame(0, strings.Repeat("x", 5000))
+				contentType := "application/grpc-" + form + "+proto"
+				first := grpcFrame(0, "hi")
+				second := grpcFrame(0, strings.Repeat("x", 5000))
 				encode, decode := func(s string) string { return s }, func(s string) string { return s }
 				if form == "web-text" {
-					encode, decode = func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }, decodePaddedGroups
+					encode = func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
+					decode = decodePaddedGroups
 				}
 				call := func(path, body string) reply {
 					got := l.send("POST", path, body, "Content-Type: "+contentType)
-					expect(l, "type and trailers", fmt.Sprint(got.Header["Content-Type"], len(got.Trailer)), "["+contentType+"] 0")
+					expect(l, "type and trailers",
+						fmt.Sprint(got.Header["Content-Type"], len(got.Trailer)), "["+contentType+"] 0")
 					return got
 				}
-				expect(l, "messages and trailers", decode(call("/echo", encode(first)+encode(second)).text), first+second+grpcFrame(0x80, "grpc-status: 0\r\n"))
+				expect(l, "messages and trailers", decode(call("/echo", encode(first)+encode(second)).text),
+					first+second+grpcFrame(0x80, "grpc-status: 0\r\n"))
 				missing := call("/missing", encode(first))
 				expect(l, "trailers only", missing.Header.Get("Grpc-Status")+missing.text, "5")
 				expect(l, "a backend that dies between messages", decode(call("/dies", encode(first)).text),
 					first+grpcFrame(0x80, "grpc-message: Service Unavailable\r\ngrpc-status: 14\r\n"))
 
 				// The trailers would be taken for the rest of the message.
-				half := l.beginRequest("POST", "/dies", strings.NewReader(encode(first[:6])), "Content-Type: "+contentType)
+				half := l.beginRequest("POST", "/dies", strings.NewReader(encode(first[:6])),
+					"Content-Type: "+contentType)
 				if body, err := io.ReadAll(half.Body); err == nil || decode(string(body)) != first[:6] {
 					l.Errorf("a backend that dies within a message gave %q and %v", body, err)
 				}
@@ -109,17 +121,28 @@ func TestGRPCWebIsTranslated(t *testing.T) {
 func TestGRPCCallThatIsResetAtItsDeadlineHasExceededIt(t *testing.T) {
 	inLab(t, func(l *lab) {
 		l.useH2C()
-		l.serve(gateway.Route{Name: "echo", Backends: to(l.startBackend("strict", func(w http.ResponseWriter, r *http.Request) {
-			if r.URL.Path == "/stream" {
-				w.(http.Flusher).Flush()
-			}
-			time.Sleep(2 * time.Second)
-			panic(http.ErrAbortHandler)
-		}))})
-		for timeout, want := range map[string]string{"2S": "4", "1999m": "4", "2001m": "14", "99999999H": "14", "S": "14", "2": "14"} {
+		l.serve(gateway.Route{
+			Name: "echo",
+			Backends: to(l.startBackend("strict", func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == "/stream" {
+					w.(http.Flusher).Flush()
+				}
+				time.Sleep(2 * time.Second)
+				panic(http.ErrAbortHandler)
+			})),
+		})
+		for timeout, want := range map[string]string{
+			"2S":        "4",
+			"1999m":     "4",
+			"2001m":     "14",
+			"99999999H": "14",
+			"S":         "14",
+			"2":         "14",
+		} {
 			for _, path := range []string{"/unary", "/stream"} {
 				failures := l.gateway.Endpoints()[0].Failures
-				got := l.send("POST", path, grpcFrame(0, "hi"), "Content-Type: application/grpc", "Grpc-Timeout: "+timeout)
+				got := l.send("POST", path, grpcFrame(0, "hi"), "Content-Type: application/grpc",
+					"Grpc-Timeout: "+timeout)
 				expect(l, path+" with "+timeout, got.Header.Get("Grpc-Status")+got.Trailer.Get("Grpc-Status"), want)
 				if want == "4" {
 					expect(l, "failures of the endpoint", l.gateway.Endpoints()[0].Failures, failures)

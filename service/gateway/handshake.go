@@ -94,7 +94,8 @@ func (c *clientConn) readProxyHeader() error {
 	return nil
 }
 
-// awaitProxyLine reads until a header of version 1 is whole, because proxyproto refuses one that comes in pieces. Errors show there.
+// awaitProxyLine reads until a header of version 1 is whole, because proxyproto refuses one that comes in pieces.
+// Errors show there.
 func awaitProxyLine(r *bufio.Reader) {
 	const longestLine = 107
 	for n := 1; n <= longestLine; n++ {
@@ -132,7 +133,8 @@ func (c *clientConn) peekServerName() error {
 		return nil
 	}
 	header, isNotTLS := errors.AsType[tls.RecordHeaderError](err)
-	if first := header.RecordHeader[0]; isNotTLS && header.Conn != nil && 'A' <= first && first <= 'Z' { // of an HTTP method
+	if first := header.RecordHeader[0]; isNotTLS && header.Conn != nil && 'A' <= first && first <= 'Z' {
+		// Of an HTTP method.
 		io.WriteString(c, "HTTP/1.0 400 Bad Request\r\n\r\nThis port expects TLS.\n") //nolint:errcheck // a courtesy
 	}
 	return err

@@ -16,7 +16,8 @@ import (
 
 // proxyHeaderV2 takes the version and command, the family and transport, and what follows the length.
 func proxyHeaderV2(command, family byte, rest string) string {
-	return string(binary.BigEndian.AppendUint16(append([]byte("\r\n\r\n\x00\r\nQUIT\n"), command, family), uint16(len(rest)))) + rest
+	return string(binary.BigEndian.AppendUint16(append([]byte("\r\n\r\n\x00\r\nQUIT\n"), command, family),
+		uint16(len(rest)))) + rest
 }
 
 const (
@@ -24,7 +25,8 @@ const (
 	proxyAddrsV4  = "\xc0\x00\x02\x01\xc0\x00\x02\x02\x03\xe8\x01\xbb"
 )
 
-var proxyAddrsV6 = string(netip.MustParseAddr("2001:db8::1").AsSlice()) + string(netip.MustParseAddr("2001:db8::2").AsSlice()) + "\x03\xe8\x01\xbb"
+var proxyAddrsV6 = string(netip.MustParseAddr("2001:db8::1").AsSlice()) +
+	string(netip.MustParseAddr("2001:db8::2").AsSlice()) + "\x03\xe8\x01\xbb"
 
 // proxyHeaders has the client that each stands for: "peer" if it names none, and empty if it is invalid.
 var proxyHeaders = map[string]string{
@@ -56,9 +58,12 @@ func TestPROXYProtocolNamesTheClient(t *testing.T) {
 		secure.ProxyProtocol = true
 		l.open(l.trustClientAsProxy(), gateway.Spec{
 			Listeners: []gateway.Listener{{Addr: ":80", ProxyProtocol: true}, secure},
-			Routes: []gateway.Route{{Name: "all", Backends: to(l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
-				io.WriteString(w, strings.ReplaceAll(r.Header.Get("X-Forwarded-For"), l.net.Host("client").Addr().String(), "peer"))
-			}))}},
+			Routes: []gateway.Route{
+				{Name: "all", Backends: to(l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
+					io.WriteString(w, strings.ReplaceAll(r.Header.Get("X-Forwarded-For"),
+						l.net.Host("client").Addr().String(), "peer"))
+				}))},
+			},
 		})
 		for header, client := range proxyHeaders {
 			inPieces := l.dialWire("80")
@@ -84,7 +89,8 @@ func TestPROXYProtocolNamesTheClient(t *testing.T) {
 	})
 }
 
-// relayWithPROXY opens a TCP listener that reads a PROXY header, to a backend that echoes the one that the gateway sends.
+// relayWithPROXY opens a TCP listener that reads a PROXY header, to a backend that echoes the one that the gateway
+// sends.
 func (l *lab) relayWithPROXY(version int) {
 	spec := tcpOn5432(gateway.StreamRoute{Backends: to(l.startWireBackend("echo", echoWire)), ProxyProtocol: version})
 	spec.Listeners[0].ProxyProtocol = true
@@ -101,7 +107,8 @@ func TestPROXYProtocolIsSentToBackends(t *testing.T) {
 			l.relayWithPROXY(version)
 			for _, same := range headers {
 				for _, header := range same {
-					expect(l, "sent", l.dialWire("5432").say(header+"data").closeWrite().hearAll(), same[version-1]+"data")
+					expect(l, "sent", l.dialWire("5432").say(header+"data").closeWrite().hearAll(),
+						same[version-1]+"data")
 				}
 			}
 		})
@@ -128,11 +135,14 @@ func FuzzPROXYProtocol(f *testing.F) {
 			header, rest, _ := strings.Cut(got, "\r\n")
 			var family, source, destination string
 			var ports [2]uint16
-			if _, err := fmt.Sscanf(header, "PROXY TCP%s %s %s %d %d", &family, &source, &destination, &ports[0], &ports[1]); err != nil {
+			_, err := fmt.Sscanf(header, "PROXY TCP%s %s %s %d %d",
+				&family, &source, &destination, &ports[0], &ports[1])
+			if err != nil {
 				l.Fatalf("%q: %v", header, err)
 			}
 			for _, text := range []string{source, destination} {
-				if addr, err := netip.ParseAddr(text); err != nil || addr.Is4() != (family == "4") || addr.Zone() != "" {
+				addr, err := netip.ParseAddr(text)
+				if err != nil || addr.Is4() != (family == "4") || addr.Zone() != "" {
 					l.Fatalf("%q has a bad address", header)
 				}
 			}

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// HeaderChanges edits the headers of a request or response: first Remove, then Set, then Add. Values are literal. Host is changed
-// by [Rewrite], and the headers that frame a message cannot be changed.
+// HeaderChanges edits the headers of a request or response: first Remove, then Set, then Add. Values are literal. Host
+// is changed by [Rewrite], and the headers that frame a message cannot be changed.
 type HeaderChanges struct {
 	Set    map[string]string // replaces all values
 	Add    map[string]string // after the values that are there

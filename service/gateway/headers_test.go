@@ -18,9 +18,14 @@ func TestHeadersAreRemovedThenSetThenAddedByRouteThenBackend(t *testing.T) {
 			}
 		})
 		ofRoute := &gateway.HeaderChanges{
-			Remove: []string{"a", "b"}, Set: map[string]string{"b": "set", "d": "set"}, Add: map[string]string{"b": "added", "c": "added"},
+			Remove: []string{"a", "b"},
+			Set:    map[string]string{"b": "set", "d": "set"},
+			Add:    map[string]string{"b": "added", "c": "added"},
 		}
-		ofBackend := &gateway.HeaderChanges{Set: map[string]string{"d": "backend"}, Add: map[string]string{"c": "backend"}}
+		ofBackend := &gateway.HeaderChanges{
+			Set: map[string]string{"d": "backend"},
+			Add: map[string]string{"c": "backend"},
+		}
 		l.serve(gateway.Route{
 			Name: "r", RequestHeaders: ofRoute, ResponseHeaders: ofRoute,
 			Backends: []gateway.Backend{{Addrs: []string{addr}, RequestHeaders: ofBackend, ResponseHeaders: ofBackend}},
@@ -35,7 +40,12 @@ func TestResponseHeadersAlsoApplyToTheGatewaysOwnAnswers(t *testing.T) {
 	inLab(t, func(l *lab) {
 		strict := &gateway.HeaderChanges{Set: map[string]string{"Strict-Transport-Security": "max-age=1"}}
 		l.serve(gateway.Route{Name: "none", ResponseHeaders: strict},
-			gateway.Route{Name: "moved", Matches: under("/moved"), ResponseHeaders: strict, Redirect: &gateway.Redirect{Path: "/"}})
+			gateway.Route{
+				Name:            "moved",
+				Matches:         under("/moved"),
+				ResponseHeaders: strict,
+				Redirect:        &gateway.Redirect{Path: "/"},
+			})
 		for path, want := range map[string]string{"/": "500", "/moved": "302"} {
 			got := l.get(path)
 			expect(l, path, got.verdict(), want)

@@ -14,10 +14,11 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// HealthCheck asks each endpoint of a backend regularly whether it works. One that fails gets no new requests. A new endpoint counts
-// as healthy, and is checked at once.
+// HealthCheck asks each endpoint of a backend regularly whether it works. One that fails gets no new requests. A new
+// endpoint counts as healthy, and is checked at once.
 type HealthCheck struct {
-	Path string // for a GET that must give 200 to 399, over the backend's protocol and TLS; default: a TCP connection is enough
+	// For a GET that must give 200 to 399, over the backend's protocol and TLS; default: a TCP connection is enough.
+	Path string
 	Host string // the Host header of the GET; default: the endpoint's address
 	Port uint16 // default: the endpoint's
 
@@ -27,18 +28,20 @@ type HealthCheck struct {
 	Successes int           // in a row that make it healthy again; default 2
 }
 
-// Ejection takes an endpoint out of use for a while when real requests to it fail: it cannot be reached, breaks the connection, times
-// out, or answers 502, 503 or 504. It is on by default.
+// Ejection takes an endpoint out of use for a while when real requests to it fail: it cannot be reached, breaks the
+// connection, times out, or answers 502, 503 or 504. It is on by default.
 type Ejection struct {
-	Failures int           // in a row; default 5; -1: never eject
-	Duration time.Duration // the first time, and once more for each ejection without a success in between, up to ten times; default 10 s
+	Failures int // in a row; default 5; -1: never eject
+	// The first time, and once more for each ejection without a success in between, up to ten times; default 10 s.
+	Duration time.Duration
 
-	// MaxShare is the part of the healthy endpoints beyond which none is ejected, 0 to 1, rounded down. It keeps a failure of the
-	// requests, or of something that all endpoints need, from putting all load on a few. Default 0.5.
+	// MaxShare is the part of the healthy endpoints beyond which none is ejected, 0 to 1, rounded down. It keeps a
+	// failure of the requests, or of something that all endpoints need, from putting all load on a few. Default 0.5.
 	MaxShare float64
 
-	// EndSessions lets the statuses end sessions too. By default an endpoint that answers keeps the sessions of a [StickyCookie]
-	// while it is ejected, and is not ejected under ConsistentHash: the status may be that of one page, on all endpoints.
+	// EndSessions lets the statuses end sessions too. By default an endpoint that answers keeps the sessions of a
+	// [StickyCookie] while it is ejected, and is not ejected under ConsistentHash: the status may be that of one page,
+	// on all endpoints.
 	EndSessions bool
 }
 
@@ -84,7 +87,8 @@ func (c *compiler) compileEjection(spec *Ejection) Ejection {
 	}
 	checkQuantity(c, "Duration", spec.Duration)
 	e := *spec
-	e.Failures, e.Duration, e.MaxShare = cmp.Or(e.Failures, 5), cmp.Or(e.Duration, 10*time.Second), c.checkShare("MaxShare", cmp.Or(e.MaxShare, 0.5))
+	e.Failures, e.Duration, e.MaxShare =
+		cmp.Or(e.Failures, 5), cmp.Or(e.Duration, 10*time.Second), c.checkShare("MaxShare", cmp.Or(e.MaxShare, 0.5))
 	return e
 }
 
@@ -129,7 +133,8 @@ func (e *endpoint) countFailure(reason string, isOutage bool) {
 			u.publishUsable()
 		}
 	}
-	isDue := u.ejection.Failures >= 0 && inARow >= int64(u.ejection.Failures) && (u.balance.Algorithm != ConsistentHash || !e.keepsSessions())
+	isDue := u.ejection.Failures >= 0 && inARow >= int64(u.ejection.Failures) &&
+		(u.balance.Algorithm != ConsistentHash || !e.keepsSessions())
 	if !isDue || e.isEjected || e.gone.Err() != nil || !u.mayEjectAnother() {
 		u.mu.Unlock()
 		return
@@ -213,7 +218,10 @@ func (e *endpoint) checkHealth() error {
 		return err
 	}
 	if u.isUDP { // its check is over TCP all the same
-		probe.upstream = &upstream{upstreamSpec: upstreamSpec{upstreamSettings: &upstreamSettings{}}, gateway: u.gateway}
+		probe.upstream = &upstream{
+			upstreamSpec: upstreamSpec{upstreamSettings: &upstreamSettings{}},
+			gateway:      u.gateway,
+		}
 	}
 	probe.conns.endpoint, probe.conns.isProbe = probe, true
 	defer probe.conns.closeUnused()

@@ -48,7 +48,9 @@ func TestChecksTakeAnEndpointOutAndBringItBack(t *testing.T) {
 			var log logBook
 			a, b := l.startPatient("a", 200), l.startPatient("b", 200)
 			spec := gateway.Spec{Routes: []gateway.Route{{Name: "r", Backends: []gateway.Backend{{
-				Addrs: []string{a.addr, b.addr}, Protocol: protocol, Check: &gateway.HealthCheck{Path: "/ready", Failures: 3},
+				Addrs:    []string{a.addr, b.addr},
+				Protocol: protocol,
+				Check:    &gateway.HealthCheck{Path: "/ready", Failures: 3},
 			}}}}}
 			l.open(gateway.Config{Logger: log.newLogger()}, spec)
 			time.Sleep(10 * time.Second)
@@ -57,7 +59,8 @@ func TestChecksTakeAnEndpointOutAndBringItBack(t *testing.T) {
 				l.Helper()
 				a.status.Store(status)
 				a.awaitRequests(checks)
-				expect(l, fmt.Sprint("unhealthy after ", checks, " times ", status), l.endpointAt(a.addr).Unhealthy, isUnhealthy)
+				expect(l, fmt.Sprint("unhealthy after ", checks, " times ", status), l.endpointAt(a.addr).Unhealthy,
+					isUnhealthy)
 			}
 			checkAs(404, 2, false)
 			checkAs(302, 1, false)
@@ -69,7 +72,8 @@ func TestChecksTakeAnEndpointOutAndBringItBack(t *testing.T) {
 			checkAs(200, 1, true)
 			checkAs(200, 1, false)
 			expect(l, "endpoints that answer", len(l.tallyVerdicts(40, "/")), 2)
-			expect(l, "log", fmt.Sprint(len(log.recordsOf("endpoint unhealthy")), len(log.recordsOf("endpoint healthy"))), "1 1")
+			expect(l, "log", fmt.Sprint(len(log.recordsOf("endpoint unhealthy")),
+				len(log.recordsOf("endpoint healthy"))), "1 1")
 
 			a.status.Store(-1)
 			b.status.Store(500)
@@ -90,9 +94,15 @@ func TestCheckAsksWhatItIsToldTo(t *testing.T) {
 		udp := l.net.Host("web").Addr().String() + ":53"
 		l.open(gateway.Config{}, gateway.Spec{
 			Listeners: []gateway.Listener{{Addr: ":80"}, {Name: "dns", Addr: ":53", Protocol: gateway.UDP}},
-			Routes:    []gateway.Route{{Name: "connects", Backends: []gateway.Backend{{Addrs: []string{other}, Check: &gateway.HealthCheck{}}}}},
+			Routes: []gateway.Route{
+				{
+					Name:     "connects",
+					Backends: []gateway.Backend{{Addrs: []string{other}, Check: &gateway.HealthCheck{}}},
+				},
+			},
 			Streams: []gateway.StreamRoute{{Name: "dns", Backends: []gateway.Backend{{
-				Addrs: []string{udp}, Check: &gateway.HealthCheck{Path: "/ready?deep=1", Host: "probe.test", Port: 8080},
+				Addrs: []string{udp},
+				Check: &gateway.HealthCheck{Path: "/ready?deep=1", Host: "probe.test", Port: 8080},
 			}}}},
 		})
 		time.Sleep(20 * time.Second)
@@ -133,7 +143,12 @@ func TestFailingEndpointIsEjectedForLongerEachTime(t *testing.T) {
 		expectEjection(5, 10*time.Second)
 		expect(l, "Ejections", l.gateway.Stats().Ejections, 3)
 		expect(l, "state", l.endpointAt(bad.addr), gateway.EndpointState{
-			Backend: l.gateway.Endpoints()[0].Backend, Addr: bad.addr, Weight: 1, Requests: 21, Failures: 11, LastError: "status 503",
+			Backend:   l.gateway.Endpoints()[0].Backend,
+			Addr:      bad.addr,
+			Weight:    1,
+			Requests:  21,
+			Failures:  11,
+			LastError: "status 503",
 		})
 	})
 }
@@ -144,8 +159,12 @@ func TestEjectionKeepsItsFloor(t *testing.T) {
 		endpoints, ejected int
 		status             int64
 	}{
-		{gateway.Ejection{}, 1, 0, 503}, {gateway.Ejection{}, 5, 2, 502}, {gateway.Ejection{MaxShare: 0.25}, 4, 1, 504},
-		{gateway.Ejection{MaxShare: 1}, 2, 2, 503}, {gateway.Ejection{Failures: -1}, 2, 0, 503}, {gateway.Ejection{}, 2, 0, 500},
+		{gateway.Ejection{}, 1, 0, 503},
+		{gateway.Ejection{}, 5, 2, 502},
+		{gateway.Ejection{MaxShare: 0.25}, 4, 1, 504},
+		{gateway.Ejection{MaxShare: 1}, 2, 2, 503},
+		{gateway.Ejection{Failures: -1}, 2, 0, 503},
+		{gateway.Ejection{}, 2, 0, 500},
 	} {
 		inLab(t, func(l *lab) {
 			var all []*patient
@@ -178,7 +197,8 @@ func TestStatusesEndNoSessionsByDefault(t *testing.T) {
 				route := gateway.Route{Name: "r", Backends: to(pod("a"), pod("b")), Sticky: &gateway.StickyCookie{}}
 				route.Backends[0].Ejection = (&gateway.Ejection{EndSessions: endSessions})
 				if byHash {
-					route.Sticky, route.Backends[0].Balance = nil, &gateway.Balance{HashBy: gateway.RequestKey{Address: true}}
+					route.Sticky = nil
+					route.Backends[0].Balance = &gateway.Balance{HashBy: gateway.RequestKey{Address: true}}
 				}
 				l.serve(route)
 				first := l.get("/")

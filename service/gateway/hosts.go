@@ -8,7 +8,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// hostIndex maps host patterns to values. A pattern is a name, "*." and a name, or empty for any host. The zero value is empty.
+// hostIndex maps host patterns to values. A pattern is a name, "*." and a name, or empty for any host. The zero value
+// is empty.
 type hostIndex[T any] struct {
 	exact         textMap[T]
 	wildcards     textMap[T] // by what follows the asterisk
@@ -40,8 +41,8 @@ func (x *hostIndex[T]) get(pattern string) (v T, ok bool) {
 	return x.exact.get(pattern)
 }
 
-// lookUp yields the values whose patterns cover a normalized host, from the most specific. With each it tells whether an asterisk
-// stands for several labels.
+// lookUp yields the values whose patterns cover a normalized host, from the most specific. With each it tells whether
+// an asterisk stands for several labels.
 func (x *hostIndex[T]) lookUp(host string) iter.Seq2[T, bool] {
 	return func(yield func(T, bool) bool) {
 		if v, ok := x.exact.get(host); ok && !yield(v, false) {
@@ -61,8 +62,8 @@ func (x *hostIndex[T]) lookUp(host string) iter.Seq2[T, bool] {
 	}
 }
 
-// normalizeHost returns a Host header or server name in lower case, without port, brackets and final dots. It ends a name at the
-// first colon, as servers do, so that "a:1:2" cannot pass the routes of host a by.
+// normalizeHost returns a Host header or server name in lower case, without port, brackets and final dots. It ends a
+// name at the first colon, as servers do, so that "a:1:2" cannot pass the routes of host a by.
 func normalizeHost(host string) string {
 	if isNormalHost(host) {
 		return host

@@ -19,8 +19,8 @@ import (
 	"time"
 )
 
-// http1Conn is an HTTP/1.1 connection to an endpoint. The request's own goroutine writes and reads it, and net/http parses the
-// response; DESIGN.md says why http.Transport is not used.
+// http1Conn is an HTTP/1.1 connection to an endpoint. The request's own goroutine writes and reads it, and net/http
+// parses the response; DESIGN.md says why http.Transport is not used.
 type http1Conn struct {
 	pool      *connPool
 	socket    net.Conn
@@ -34,7 +34,13 @@ type http1Conn struct {
 }
 
 func newHTTP1Conn(p *connPool, socket, conn net.Conn) *http1Conn {
-	c := &http1Conn{pool: p, socket: socket, conn: conn, limited: io.LimitedReader{R: conn}, peeker: newSocketPeeker(socket)}
+	c := &http1Conn{
+		pool:    p,
+		socket:  socket,
+		conn:    conn,
+		limited: io.LimitedReader{R: conn},
+		peeker:  newSocketPeeker(socket),
+	}
 	c.reader, c.expires = bufio.NewReader(&c.limited), p.expiryOfNewConn()
 	return c
 }
@@ -42,7 +48,8 @@ func newHTTP1Conn(p *connPool, socket, conn net.Conn) *http1Conn {
 // closeSocket does not wait to end TLS in order, as a backend that does not read would block that.
 func (c *http1Conn) closeSocket() { c.socket.Close() }
 
-// errStaleConn means that the backend has closed an idle connection, or has sent something on it. The request was not sent.
+// errStaleConn means that the backend has closed an idle connection, or has sent something on it. The request was not
+// sent.
 var errStaleConn = errors.New("the idle connection is no longer usable")
 
 // sendUnlessStale reports whether it has called send, which returns whether nothing can be done until the answer comes.
@@ -66,8 +73,8 @@ func (c *http1Conn) isQuietUntil(deadline time.Time) bool {
 	return errors.Is(err, os.ErrDeadlineExceeded) && c.conn.SetReadDeadline(time.Time{}) == nil
 }
 
-// hasReadAhead reports whether bytes have been taken from the socket and not been used. TLS gives those that it holds even when
-// the deadline has passed.
+// hasReadAhead reports whether bytes have been taken from the socket and not been used. TLS gives those that it holds
+// even when the deadline has passed.
 func (c *http1Conn) hasReadAhead() bool {
 	if c.conn == c.socket {
 		return c.reader.Buffered() > 0
@@ -75,8 +82,8 @@ func (c *http1Conn) hasReadAhead() bool {
 	return !c.isQuietUntil(longAgo)
 }
 
-// roundTrip closes the connection or returns it to the pool, at the latest when the response's body is closed. For a response 101
-// that body is an *upgradedConn.
+// roundTrip closes the connection or returns it to the pool, at the latest when the response's body is closed. For a
+// response 101 that body is an *upgradedConn.
 func (c *http1Conn) roundTrip(ctx context.Context, req *outbound) (*http.Response, delivery, error) {
 	body := &http1Body{conn: c}
 	body.abortWith(ctx, req.watchdog)
@@ -115,8 +122,8 @@ func (c *http1Conn) roundTrip(ctx context.Context, req *outbound) (*http.Respons
 	return response, sent, nil
 }
 
-// beginRequest writes a request that is in memory, and starts a goroutine for any other. It is false after an error, although the
-// backend may still have answered.
+// beginRequest writes a request that is in memory, and starts a goroutine for any other. It is false after an error,
+// although the backend may still have answered.
 func (c *http1Conn) beginRequest(req *outbound, response *http1Body, mayContinue chan bool) bool {
 	if mayContinue == nil && req.body.isBuffered() {
 		response.isBroken = c.writeRequest(req, nil) != nil
@@ -165,7 +172,8 @@ func (c *http1Conn) readResponse(req *outbound, mayContinue chan bool) (*http.Re
 			return nil, sent, err
 		case err != nil:
 			return nil, sent, errBadResponse.withCause(err)
-		case response.StatusCode < 100 || response.StatusCode == http.StatusSwitchingProtocols && !isUpgradeTo(response.Header, req.upgrade):
+		case response.StatusCode < 100 ||
+			response.StatusCode == http.StatusSwitchingProtocols && !isUpgradeTo(response.Header, req.upgrade):
 			return nil, sent, errBadResponse.withCause(fmt.Errorf("unexpected status %d", response.StatusCode))
 		case response.StatusCode >= 200 || response.StatusCode == http.StatusSwitchingProtocols:
 			c.limited.N = math.MaxInt64
@@ -183,8 +191,8 @@ func (c *http1Conn) readResponse(req *outbound, mayContinue chan bool) (*http.Re
 	}
 }
 
-// readHead is http.ReadResponse, which deletes a Connection header that says "close". The other names in it are needed, so the
-// head is then parsed once more.
+// readHead is http.ReadResponse, which deletes a Connection header that says "close". The other names in it are needed,
+// so the head is then parsed once more.
 func (c *http1Conn) readHead(asked *http.Request) (*http.Response, error) {
 	head, _ := c.reader.Peek(c.reader.Buffered()) // it stays valid unless more must be read
 	var copied *bytes.Buffer
@@ -198,7 +206,8 @@ func (c *http1Conn) readHead(asked *http.Request) (*http.Response, error) {
 	}
 	if err == nil && response.Close && response.Header["Connection"] == nil {
 		_, fields, _ := bytes.Cut(head, []byte("\n"))
-		if h, _ := textproto.NewReader(bufio.NewReaderSize(bytes.NewReader(fields), 256)).ReadMIMEHeader(); h["Connection"] != nil {
+		h, _ := textproto.NewReader(bufio.NewReaderSize(bytes.NewReader(fields), 256)).ReadMIMEHeader()
+		if h["Connection"] != nil {
 			response.Header["Connection"] = h["Connection"]
 		}
 	}
@@ -359,8 +368,8 @@ func (b *http1Body) Close() error {
 	return nil
 }
 
-// releaseConn keeps the connection only if both sides have said exactly what they announced. Bytes beyond that would be taken for
-// the response to another client's request.
+// releaseConn keeps the connection only if both sides have said exactly what they announced. Bytes beyond that would be
+// taken for the response to another client's request.
 func (b *http1Body) releaseConn(isComplete bool) {
 	c := b.conn
 	if c == nil {

@@ -36,8 +36,11 @@ func TestInvalidResponsesAreNotPassedOn(t *testing.T) {
 			})
 			l.serve(gateway.Route{Name: "all", Backends: to(broken)})
 			got := l.get("/")
-			expect(l, fmt.Sprintf("%.60q", text), fmt.Sprint(got.StatusCode, " ", got.text), fmt.Sprint(status, " ", http.StatusText(status), "\n"))
-			l.setSpec(gateway.Spec{Routes: []gateway.Route{{Name: "all", Backends: to(broken, l.startNamed("good")[0])}}})
+			expect(l, fmt.Sprintf("%.60q", text), fmt.Sprint(got.StatusCode, " ", got.text),
+				fmt.Sprint(status, " ", http.StatusText(status), "\n"))
+			l.setSpec(gateway.Spec{
+				Routes: []gateway.Route{{Name: "all", Backends: to(broken, l.startNamed("good")[0])}},
+			})
 			for range 4 {
 				expect(l, "beside a good endpoint", l.get("/").text, "good")
 			}
@@ -69,11 +72,16 @@ func TestResponsesAreFramedAnew(t *testing.T) {
 func TestBytesBeyondAResponseNeverReachAnotherClient(t *testing.T) {
 	const stray = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nstray"
 	long := "HTTP/1.1 200 OK\r\nContent-Length: 12000\r\n\r\n" + strings.Repeat("x", 12000)
-	for i, pieces := range [][]string{{plainOK + stray}, {plainOK, stray}, {plainOK, "pause", stray}, {long + stray}, {long, stray}} {
+	for i, pieces := range [][]string{
+		{plainOK + stray}, {plainOK, stray}, {plainOK, "pause", stray}, {long + stray}, {long, stray},
+	} {
 		for _, hasTLS := range []bool{false, true} {
 			inLab(t, func(l *lab) {
 				authority := newTestAuthority("ca")
-				config := &tls.Config{Certificates: []tls.Certificate{authority.issueFor("a.test")}, DynamicRecordSizingDisabled: true}
+				config := &tls.Config{
+					Certificates:                []tls.Certificate{authority.issueFor("a.test")},
+					DynamicRecordSizingDisabled: true,
+				}
 				backend := gateway.Backend{Addrs: []string{l.startWireBackend("sloppy", func(w *wire) {
 					if hasTLS {
 						w = newWire(tls.Server(w.Conn, config))
@@ -91,10 +99,13 @@ func TestBytesBeyondAResponseNeverReachAnotherClient(t *testing.T) {
 				if hasTLS {
 					backend.TLS = &gateway.BackendTLS{ServerName: "a.test", RootCAs: authority.pem}
 				}
-				l.open(gateway.Config{}, gateway.Spec{Routes: []gateway.Route{{Name: "all", Backends: []gateway.Backend{backend}}}})
+				l.open(gateway.Config{}, gateway.Spec{
+					Routes: []gateway.Route{{Name: "all", Backends: []gateway.Backend{backend}}},
+				})
 				for range 3 {
 					got := l.send("POST", "/", "")
-					expect(l, fmt.Sprint("case ", i, ", TLS ", hasTLS), got.StatusCode == 200 && got.text != "stray", true)
+					expect(l, fmt.Sprint("case ", i, ", TLS ", hasTLS), got.StatusCode == 200 && got.text != "stray",
+						true)
 					time.Sleep(2 * time.Second)
 				}
 			})
@@ -118,7 +129,8 @@ func TestBytesBeyondAResponseInTLSNeverReachAnotherClient(t *testing.T) {
 		}
 	})
 	g := openOnLoopback(t, gateway.Spec{Routes: []gateway.Route{{Name: "all", Backends: []gateway.Backend{{
-		Addrs: []string{listener.Addr().String()}, TLS: &gateway.BackendTLS{ServerName: "a.test", RootCAs: authority.pem},
+		Addrs: []string{listener.Addr().String()},
+		TLS:   &gateway.BackendTLS{ServerName: "a.test", RootCAs: authority.pem},
 	}}}}})
 	w := newWire(must(net.Dial("tcp", g.Addr().String())))
 	defer w.Close()
@@ -135,7 +147,8 @@ func openOnLoopback(t *testing.T, spec gateway.Spec) *gateway.Gateway {
 	}
 	const long = 5 * time.Minute // however busy the machine is
 	g := must(gateway.Open(gateway.Config{
-		Routes: must(gateway.NewRoutes(spec)), Limits: gateway.Limits{Connect: long, Handshake: long, BackendKeepAlive: long},
+		Routes: must(gateway.NewRoutes(spec)),
+		Limits: gateway.Limits{Connect: long, Handshake: long, BackendKeepAlive: long},
 	}))
 	t.Cleanup(func() { g.Close() })
 	return g
@@ -201,10 +214,15 @@ func TestStaleConnectionOfTheLastEndpointIsReplaced(t *testing.T) {
 func TestHeadersNamedBesideCloseAreDropped(t *testing.T) {
 	for _, filler := range []int{1, 10_000} {
 		inLab(t, func(l *lab) {
-			l.serve(gateway.Route{Name: "all", Backends: to(l.startWireBackend("a", answerEach("HTTP/1.1 103 \r\n\r\nHTTP/1.1 200 OK\r\nKept: "+
-				strings.Repeat("x", filler)+"\r\nConnection: close, X-Hop\r\nX-Hop: 1\r\nContent-Length: 2\r\n\r\nok")))})
+			l.serve(gateway.Route{
+				Name: "all",
+				Backends: to(l.startWireBackend("a", answerEach("HTTP/1.1 103 \r\n\r\nHTTP/1.1 200 OK\r\nKept: "+
+					strings.Repeat("x", filler)+
+					"\r\nConnection: close, X-Hop\r\nX-Hop: 1\r\nContent-Length: 2\r\n\r\nok"))),
+			})
 			got := l.get("/")
-			expect(l, "response", fmt.Sprint(got.text, got.Header["X-Hop"], len(got.Header.Get("Kept"))), fmt.Sprint("ok[] ", filler))
+			expect(l, "response", fmt.Sprint(got.text, got.Header["X-Hop"], len(got.Header.Get("Kept"))),
+				fmt.Sprint("ok[] ", filler))
 		})
 	}
 }

@@ -21,8 +21,8 @@ import (
 	"time"
 )
 
-// http2Pool holds the HTTP/2 connections to one endpoint. http.Transport keeps them, and the pool knows their sockets, so that none
-// outlives the endpoint.
+// http2Pool holds the HTTP/2 connections to one endpoint. http.Transport keeps them, and the pool knows their sockets,
+// so that none outlives the endpoint.
 type http2Pool struct {
 	endpoint  *endpoint
 	transport *http.Transport
@@ -41,7 +41,10 @@ func newHTTP2Pool(e *endpoint) *http2Pool {
 	var protocols http.Protocols
 	protocols.SetUnencryptedHTTP2(true) // dialSocket adds TLS where it is wanted
 	p.transport = &http.Transport{
-		Protocols: &protocols, DialContext: p.dialSocket, DisableCompression: true, ExpectContinueTimeout: continueTimeout,
+		Protocols:              &protocols,
+		DialContext:            p.dialSocket,
+		DisableCompression:     true,
+		ExpectContinueTimeout:  continueTimeout,
 		MaxResponseHeaderBytes: int64(e.upstream.gateway.limits.HeaderBytes),
 		HTTP2:                  &http.HTTP2Config{MaxReceiveBufferPerStream: e.upstream.gateway.limits.StreamWindow},
 	}
@@ -62,7 +65,9 @@ func (p *http2Pool) dialSocket(context.Context, string, string) (net.Conn, error
 		socket.Close()
 		return nil, errors.New("the endpoint does not offer HTTP/2")
 	}
-	s := &http2Socket{Conn: conn, socket: socket, pool: p, stopClose: context.AfterFunc(p.ctx, func() { socket.Close() })}
+	s := &http2Socket{Conn: conn, socket: socket, pool: p, stopClose: context.AfterFunc(p.ctx, func() {
+		socket.Close()
+	})}
 	s.reader = bufio.NewReaderSize(conn, 16)
 	s.settled, s.settle = context.WithCancel(context.Background())
 	s.awaitPreface = sync.OnceValue(func() error {
@@ -78,8 +83,9 @@ func (p *http2Pool) dialSocket(context.Context, string, string) (net.Conn, error
 
 var errNoPreface = errors.New("the endpoint has not begun HTTP/2 within Limits.Connect")
 
-// http2Socket lets nothing follow the client's preface until the server has begun its own. A server that stops listening resets
-// the connections that it has not yet accepted. That fails the dial, so the requests that wait for it go to another endpoint.
+// http2Socket lets nothing follow the client's preface until the server has begun its own. A server that stops
+// listening resets the connections that it has not yet accepted. That fails the dial, so the requests that wait for it
+// go to another endpoint.
 type http2Socket struct {
 	net.Conn
 	socket       net.Conn
@@ -94,7 +100,8 @@ type http2Socket struct {
 	settle     context.CancelFunc
 }
 
-// Write is first called with the client's preface. Since requests wait, the next call acknowledges the server's settings.
+// Write is first called with the client's preface. Since requests wait, the next call acknowledges the server's
+// settings.
 func (s *http2Socket) Write(p []byte) (int, error) {
 	if s.hasWritten {
 		s.settle()
@@ -130,8 +137,9 @@ func (s *http2Socket) Close() error {
 	return s.socket.Close()
 }
 
-// awaitSettings keeps a request from taking a stream by the limit that the transport assumes at first. Its headers could follow
-// the acknowledgement of a lower one, and a server may answer that with PROTOCOL_ERROR, after which no POST is repeated.
+// awaitSettings keeps a request from taking a stream by the limit that the transport assumes at first. Its headers
+// could follow the acknowledgement of a lower one, and a server may answer that with PROTOCOL_ERROR, after which no
+// POST is repeated.
 func (s *http2Socket) awaitSettings(ctx context.Context) {
 	select {
 	case <-s.settled.Done():
@@ -174,10 +182,16 @@ func (p *http2Pool) roundTrip(ctx context.Context, req *outbound) (*http.Respons
 }
 
 func (p *http2Pool) newRequest(ctx context.Context, req *outbound) *http.Request {
-	// Opaque is sent byte for byte. The transport takes the scheme and the host off again, and without them it would take a path
-	// that begins with two slashes for a host.
+	// Opaque is sent byte for byte. The transport takes the scheme and the host off again, and without them it would
+	// take a path that begins with two slashes for a host.
 	host := cmp.Or(req.host, p.endpoint.addr)
-	target := &url.URL{Scheme: "http", Host: p.endpoint.addr, Opaque: req.path, RawQuery: escapeSpaces(req.query), ForceQuery: req.hasQuery}
+	target := &url.URL{
+		Scheme:     "http",
+		Host:       p.endpoint.addr,
+		Opaque:     req.path,
+		RawQuery:   escapeSpaces(req.query),
+		ForceQuery: req.hasQuery,
+	}
 	if strings.HasPrefix(req.path, "//") {
 		target.Opaque = "//" + host + req.path
 	}
@@ -209,8 +223,8 @@ type http2Try struct {
 	lastInterim chan struct{} // closed once it has been passed on
 }
 
-// traceRequest returns a context that ends if the transport turns to a connection for a second time, as it does for a request
-// without a body, without a limit and with pauses of seconds. ctx must end after the response.
+// traceRequest returns a context that ends if the transport turns to a connection for a second time, as it does for a
+// request without a body, without a limit and with pauses of seconds. ctx must end after the response.
 func (t *http2Try) traceRequest(ctx context.Context) context.Context {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stopRepeat := func(string) {
@@ -233,7 +247,8 @@ func (t *http2Try) traceRequest(ctx context.Context) context.Context {
 	})
 }
 
-// queueInterim is called by the goroutine that reads the connection for all its streams, which must not wait for one client.
+// queueInterim is called by the goroutine that reads the connection for all its streams, which must not wait for one
+// client.
 func (t *http2Try) queueInterim(status int, header textproto.MIMEHeader) error {
 	if !t.interimRate.allowsAnother() || t.waiting.Load() >= interimBurst {
 		return errTooManyInterims
@@ -259,8 +274,8 @@ func (t *http2Try) queueInterim(status int, header textproto.MIMEHeader) error {
 	return nil
 }
 
-// deliveryAfter judges a failure. The transport wants to repeat a request after GOAWAY and REFUSED_STREAM, which guarantee that it
-// had no effect, and after PROTOCOL_ERROR, which does not.
+// deliveryAfter judges a failure. The transport wants to repeat a request after GOAWAY and REFUSED_STREAM, which
+// guarantee that it had no effect, and after PROTOCOL_ERROR, which does not.
 func (t *http2Try) deliveryAfter(ctx context.Context, err error) delivery {
 	switch isSent := t.isSent.Load(); {
 	case !t.hasConn:
@@ -277,8 +292,8 @@ func (t *http2Try) deliveryAfter(ctx context.Context, err error) delivery {
 	return sent
 }
 
-// http2Body is a request's body as the transport needs it: Close ends a Read that waits for the client, and the trailers are set
-// before the end is told.
+// http2Body is a request's body as the transport needs it: Close ends a Read that waits for the client, and the
+// trailers are set before the end is told.
 type http2Body struct {
 	*io.PipeReader
 	start func()

@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// A server that stops listening resets the connections that the kernel has accepted for it, and one that hangs never reads them.
-// A request that must not be repeated survives both only if it waits for the server's preface.
+// A server that stops listening resets the connections that the kernel has accepted for it, and one that hangs never
+// reads them. A request that must not be repeated survives both only if it waits for the server's preface.
 func TestHTTP2WaitsForServerPreface(t *testing.T) {
 	for name, closeAfter := range map[string]time.Duration{"closes": time.Second, "is silent": time.Hour} {
 		t.Run(name, func(t *testing.T) {

@@ -15,7 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// serveFrameBackend opens the gateway with one HTTP/2 endpoint, which calls answer with the number of each request, from 1.
+// serveFrameBackend opens the gateway with one HTTP/2 endpoint, which calls answer with the number of each request,
+// from 1.
 func (l *lab) serveFrameBackend(answer func(f *frameWire, stream uint32, n int64)) *atomic.Int64 {
 	var count atomic.Int64
 	l.serve(routeMakerFor(gateway.HTTP2)(gateway.Route{}, l.startWireBackend("frames", func(w *wire) {
@@ -48,9 +49,11 @@ func TestRequestThatHTTP2HasNotProcessedIsSentAgain(t *testing.T) {
 				l.get("/")
 				what := fmt.Sprintf(" of POST %q after %s", body, name)
 				expect(l, "status"+what, l.send("POST", "/", body).StatusCode, http.StatusOK)
-				expect(l, "retries and failures"+what, fmt.Sprint(l.gateway.Stats().Retries, l.gateway.Endpoints()[0].Failures), "1 0")
+				expect(l, "retries and failures"+what,
+					fmt.Sprint(l.gateway.Stats().Retries, l.gateway.Endpoints()[0].Failures), "1 0")
 				start := time.Now()
-				expect(l, "status if it goes on"+what, l.send("POST", "/", body).StatusCode, http.StatusServiceUnavailable)
+				expect(l, "status if it goes on"+what, l.send("POST", "/", body).StatusCode,
+					http.StatusServiceUnavailable)
 				l.expectElapsed("503"+what, start, 0)
 				expect(l, "counted tries"+what, int64(l.gateway.Endpoints()[0].Requests), count.Load())
 			})
@@ -62,7 +65,9 @@ func TestRequestThatHTTP2HasNotProcessedIsSentAgain(t *testing.T) {
 func TestPOSTIsNotRepeatedAfterAProtocolError(t *testing.T) {
 	for _, body := range []string{"", "body"} {
 		inLab(t, func(l *lab) {
-			count := l.serveFrameBackend(func(f *frameWire, stream uint32, _ int64) { f.sendReset(stream, codeProtocolError) })
+			count := l.serveFrameBackend(func(f *frameWire, stream uint32, _ int64) {
+				f.sendReset(stream, codeProtocolError)
+			})
 			expect(l, "status", l.send("POST", "/", body).StatusCode, http.StatusServiceUnavailable)
 			expect(l, "tries", count.Load(), 1)
 		})
@@ -140,7 +145,9 @@ func TestRequestWaitsForTheSettingsOfItsHTTP2Connection(t *testing.T) {
 
 func TestRequestsWaitOnceForAnEndpointThatDoesNotBeginHTTP2(t *testing.T) {
 	inLab(t, func(l *lab) {
-		l.serve(routeMakerFor(gateway.HTTP2)(gateway.Route{}, l.startWireBackend("mute", func(w *wire) { w.hearBytes(1 << 10) })))
+		l.serve(routeMakerFor(gateway.HTTP2)(gateway.Route{}, l.startWireBackend("mute", func(w *wire) {
+			w.hearBytes(1 << 10)
+		})))
 		var clients sync.WaitGroup
 		for range 5 {
 			clients.Go(func() { expect(l, "status", l.get("/").StatusCode, http.StatusServiceUnavailable) })

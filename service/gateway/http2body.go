@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// http2ResponseBody adds reads with a deadline to the transport's body, and counts as a user of its pool until it is closed.
+// http2ResponseBody adds reads with a deadline to the transport's body, and counts as a user of its pool until it is
+// closed.
 type http2ResponseBody struct {
 	source io.ReadCloser
 	pool   *http2Pool // nil once it is closed

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// A backend may keep a long request alive with interim responses (RFC 9110 section 15.2), so their rate is bounded, not their number.
+// A backend may keep a long request alive with interim responses (RFC 9110 section 15.2), so their rate is bounded, not
+// their number.
 const (
 	interimBurst    = 64
 	interimInterval = 10 * time.Millisecond

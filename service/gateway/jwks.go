@@ -47,8 +47,8 @@ func (s *keySets) retainSources(used map[keySetSource]bool) {
 	maps.DeleteFunc(s.bySource, func(source keySetSource, _ *keySet) bool { return !used[source] })
 }
 
-// fetchedKeys returns the keys for a token that names keyID. It waits for a fetch if that key is unknown, or if the set is so old
-// that the key may long be withdrawn. Otherwise the set is renewed beside the requests.
+// fetchedKeys returns the keys for a token that names keyID. It waits for a fetch if that key is unknown, or if the set
+// is so old that the key may long be withdrawn. Otherwise the set is renewed beside the requests.
 func (g *Gateway) fetchedKeys(ctx context.Context, v *jwtVerifier, keyID string) ([]jose.JSONWebKey, error) {
 	all := &g.keySets
 	all.mu.Lock()
@@ -61,7 +61,9 @@ func (g *Gateway) fetchedKeys(ctx context.Context, v *jwtVerifier, keyID string)
 		}
 		all.bySource[v.source] = set
 	}
-	isKnown := slices.ContainsFunc(set.keys, func(k jose.JSONWebKey) bool { return keyID == "" || k.KeyID == "" || k.KeyID == keyID })
+	isKnown := slices.ContainsFunc(set.keys, func(k jose.JSONWebKey) bool {
+		return keyID == "" || k.KeyID == "" || k.KeyID == keyID
+	})
 	age := time.Since(set.fetchedAt)
 	if (!isKnown || age >= keySetMaxAge) && set.fetching == nil && time.Since(set.triedAt) >= keySetInterval {
 		set.fetching = make(chan struct{})
@@ -107,7 +109,11 @@ func (g *Gateway) downloadKeySet(v *jwtVerifier) (keys []jose.JSONWebKey, remark
 		return nil, "", err
 	}
 	// Redirects are not followed: the keys come from where the configuration says.
-	transport := &http.Transport{DialContext: g.network.DialContext, TLSClientConfig: &tls.Config{RootCAs: v.rootCAs}, DisableKeepAlives: true}
+	transport := &http.Transport{
+		DialContext:       g.network.DialContext,
+		TLSClientConfig:   &tls.Config{RootCAs: v.rootCAs},
+		DisableKeepAlives: true,
+	}
 	defer transport.CloseIdleConnections() // it also ends a dial
 	response, err := transport.RoundTrip(request)
 	if err != nil {
@@ -127,8 +133,8 @@ func (g *Gateway) downloadKeySet(v *jwtVerifier) (keys []jose.JSONWebKey, remark
 // maxKeyRemarks bounds what an issuer can put into the log.
 const maxKeyRemarks = 8
 
-// parseKeySet returns the keys that can verify a signature, and skips the others (RFC 7517 section 5). remarks says what is wrong
-// with which key.
+// parseKeySet returns the keys that can verify a signature, and skips the others (RFC 7517 section 5). remarks says
+// what is wrong with which key.
 func parseKeySet(text []byte, withSecrets bool) (keys []jose.JSONWebKey, remarks string, err error) {
 	var set struct{ Keys []map[string]any }
 	if err := json.Unmarshal(text, &set); err != nil && len(set.Keys) == 0 { // a member that is no object is left nil

@@ -32,7 +32,9 @@ func (l *lab) serveWithIssuer() *tokenIssuer {
 			<-r.Context().Done()
 		}
 	})
-	issuer.route = guardedBy(&gateway.Auth{JWT: &gateway.JWT{Issuer: "issuer", Audiences: []string{"shop"}, KeysURL: "http://" + addr + "/keys"}}, "in")
+	issuer.route = guardedBy(&gateway.Auth{
+		JWT: &gateway.JWT{Issuer: "issuer", Audiences: []string{"shop"}, KeysURL: "http://" + addr + "/keys"},
+	}, "in")
 	l.serve(issuer.route)
 	l.Cleanup(func() { time.Sleep(time.Second) })
 	return issuer
@@ -107,7 +109,8 @@ func TestFaultyKeysAreNamedAndPaddingIsForgiven(t *testing.T) {
 		issuer := l.serveWithIssuer()
 		l.gateway.Close()
 		l.open(gateway.Config{Logger: log.newLogger()}, gateway.Spec{Routes: []gateway.Route{issuer.route}})
-		issuer.keys.Store(new([]byte(`{"keys": [7,` + with(broken, `"x5t": "?"`) + "," + with(wrapping, `"key_ops": ["wrapKey"]`) + "," +
+		issuer.keys.Store(new([]byte(`{"keys": [7,` + with(broken, `"x5t": "?"`) + "," +
+			with(wrapping, `"key_ops": ["wrapKey"]`) + "," +
 			with(padded, `"key_ops": ["verify"], "x5t": "`+strings.Repeat("A", 27)+`="`) + "]}")))
 		for _, key := range []tokenKey{padded, broken, wrapping} {
 			expect(l, "a token of "+key.KeyID, l.get("/", key.bearer(nil)).verdict() == "in", key.KeyID == "padded")
@@ -115,7 +118,8 @@ func TestFaultyKeysAreNamedAndPaddingIsForgiven(t *testing.T) {
 		}
 		records := log.recordsOf("the issuer has faulty keys")
 		expect(l, "lines", len(records), 1)
-		expectSubstring(l, "log", records[0]["reason"].(string), `key 1 (kid "broken") is skipped: go-jose/go-jose: invalid JWK, x5t`)
+		expectSubstring(l, "log", records[0]["reason"].(string),
+			`key 1 (kid "broken") is skipped: go-jose/go-jose: invalid JWK, x5t`)
 		expectSubstring(l, "log", records[0]["reason"].(string), `key 3 (kid "padded") has "=" at the end of x5t`)
 	})
 }

@@ -19,25 +19,28 @@ import (
 	"github.com/go-jose/go-jose/v4/jwt"
 )
 
-// JWT is how bearer tokens are verified. A token must be signed by one of the keys, have an expiry, and fit Issuer and Audiences.
-// Its scopes are those in the claims "scope" and "scp".
+// JWT is how bearer tokens are verified. A token must be signed by one of the keys, have an expiry, and fit Issuer and
+// Audiences. Its scopes are those in the claims "scope" and "scp".
 type JWT struct {
 	Issuer    string   // required
 	Audiences []string // the token must name one; required, since an issuer also signs tokens for others
 
-	// NoAudience also accepts tokens without the claim "aud", for an issuer that sets none. Audiences may then be empty. A token that
-	// has the claim must still name one of them (RFC 7519 section 4.1.3).
+	// NoAudience also accepts tokens without the claim "aud", for an issuer that sets none. Audiences may then be
+	// empty. A token that has the claim must still name one of them (RFC 7519 section 4.1.3).
 	NoAudience bool
 
-	// KeysURL is where the issuer publishes its JSON Web Key Set. The set is fetched on first use, after 5 minutes, and at most every
-	// 10 s for a token with an unknown key. The last good one stays while that fails; without any, requests get 503.
+	// KeysURL is where the issuer publishes its JSON Web Key Set. The set is fetched on first use, after 5 minutes, and
+	// at most every 10 s for a token with an unknown key. The last good one stays while that fails; without any,
+	// requests get 503.
 	KeysURL string
 	RootCAs []byte // for KeysURL, as PEM; default: the system's
 
-	Keys []byte // a JSON Web Key Set, instead of KeysURL; only here may it have secrets for HMAC, each as long as its hash
+	// A JSON Web Key Set, instead of KeysURL; only here may it have secrets for HMAC, each as long as its hash.
+	Keys []byte
 
-	Leeway        time.Duration     // for clocks that differ; default 1 min
-	ConsumerClaim string            // holds the consumer's name; a [Consumer] of that name has its limits applied; default "sub"
+	Leeway time.Duration // for clocks that differ; default 1 min
+	// Holds the consumer's name; a [Consumer] of that name has its limits applied; default "sub"
+	ConsumerClaim string
 	ClaimHeaders  map[string]string // claims that the backend gets, and their headers, which clients then cannot set
 }
 
@@ -54,7 +57,8 @@ type jwtVerifier struct {
 }
 
 var signatureAlgorithms = []jose.SignatureAlgorithm{
-	jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512, jose.ES256, jose.ES384, jose.ES512, jose.EdDSA,
+	jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512, jose.ES256, jose.ES384, jose.ES512,
+	jose.EdDSA,
 	jose.HS256, jose.HS384, jose.HS512,
 }
 
@@ -69,9 +73,13 @@ func (c *compiler) compileJWT(spec *JWT) *jwtVerifier {
 	}
 	defer c.prefixFaults(len(c.Faults), "JWT", noIndex)
 	v := &jwtVerifier{
-		expected: jwt.Expected{Issuer: spec.Issuer, AnyAudience: slices.Clone(spec.Audiences)}, leeway: cmp.Or(spec.Leeway, time.Minute),
-		consumerClaim: cmp.Or(spec.ConsumerClaim, "sub"), claimOfHeader: map[string]string{}, noAudience: spec.NoAudience,
-		source: keySetSource{spec.KeysURL, string(spec.RootCAs)}, rootCAs: c.parseAuthorities("RootCAs", spec.RootCAs),
+		expected:      jwt.Expected{Issuer: spec.Issuer, AnyAudience: slices.Clone(spec.Audiences)},
+		leeway:        cmp.Or(spec.Leeway, time.Minute),
+		consumerClaim: cmp.Or(spec.ConsumerClaim, "sub"),
+		claimOfHeader: map[string]string{},
+		noAudience:    spec.NoAudience,
+		source:        keySetSource{spec.KeysURL, string(spec.RootCAs)},
+		rootCAs:       c.parseAuthorities("RootCAs", spec.RootCAs),
 	}
 	if spec.Issuer == "" {
 		c.Add("Issuer", "is required")
@@ -108,7 +116,8 @@ func (c *compiler) compileJWT(spec *JWT) *jwtVerifier {
 func (v *jwtVerifier) verifyToken(x *exchange, token string, who *Identity) *refusal {
 	signed, err := jose.ParseSignedCompact(token, signatureAlgorithms)
 	if err != nil {
-		return errBadToken.withCause(errors.New("it is not a signed JWT")) // the library's error would put part of it into the log
+		// The library's error would put part of it into the log.
+		return errBadToken.withCause(errors.New("it is not a signed JWT"))
 	}
 	keys := v.keys
 	if keys == nil {
@@ -126,18 +135,23 @@ func (v *jwtVerifier) verifyToken(x *exchange, token string, who *Identity) *ref
 		who.Consumer = names[0]
 	}
 	who.Claims = claims
-	who.Scopes = strings.Fields(strings.Join(slices.Concat(claimValues(claims, "scope"), claimValues(claims, "scp")), " "))
+	who.Scopes = strings.Fields(strings.Join(slices.Concat(claimValues(claims, "scope"), claimValues(claims, "scp")),
+		" "))
 	return nil
 }
 
-func (v *jwtVerifier) verifyClaims(signed *jose.JSONWebSignature, keys []jose.JSONWebKey) (claims map[string]any, err error) {
+func (v *jwtVerifier) verifyClaims(
+	signed *jose.JSONWebSignature, keys []jose.JSONWebKey,
+) (claims map[string]any, err error) {
 	header := signed.Signatures[0].Header
 	var payload []byte
 	if !slices.ContainsFunc(keys, func(key jose.JSONWebKey) bool {
-		if header.KeyID != "" && key.KeyID != "" && key.KeyID != header.KeyID || key.Algorithm != "" && key.Algorithm != header.Algorithm {
+		if header.KeyID != "" && key.KeyID != "" && key.KeyID != header.KeyID ||
+			key.Algorithm != "" && key.Algorithm != header.Algorithm {
 			return false
 		}
-		payload, err = signed.Verify(key.Key) // the type of the key limits the algorithm, so a public key is never an HMAC secret
+		// The type of the key limits the algorithm, so a public key is never an HMAC secret.
+		payload, err = signed.Verify(key.Key)
 		return err == nil
 	}) {
 		return nil, errors.New("no key fits its signature")
@@ -176,8 +190,8 @@ func claimValues(claims map[string]any, name string) (values []string) {
 	return values
 }
 
-// findClaim follows a path of names that are joined by dots. Names have dots of their own, as "kubernetes.io" and URLs do, so
-// the longest is tried first.
+// findClaim follows a path of names that are joined by dots. Names have dots of their own, as "kubernetes.io" and URLs
+// do, so the longest is tried first.
 func findClaim(claims map[string]any, path string) (claim any, found bool) {
 	claim, found = claims[path]
 	for dot := strings.LastIndexByte(path, '.'); !found && dot >= 0; dot = strings.LastIndexByte(path[:dot], '.') {

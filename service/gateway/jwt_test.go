@@ -71,8 +71,17 @@ func TestTokensMustBeValidAndMeantForTheRoute(t *testing.T) {
 		for want, all := range map[string][]tokenClaims{
 			"in": {nil, {"aud": []string{"other", "shop"}}, {"exp": in(-59 * time.Second)}, {"nbf": in(59 * time.Second)}, {"sub": nil}},
 			"401": {
-				{"exp": in(-61 * time.Second)}, {"exp": nil}, {"exp": "never"}, {"nbf": in(61 * time.Second)}, {"iss": "other"}, {"iss": nil},
-				{"aud": "other"}, {"aud": nil}, {"aud": nil, "AUD": "shop"}, {"iss": "other", "iſſ": "issuer"}, {"exp": nil, "Exp": in(time.Hour)},
+				{"exp": in(-61 * time.Second)},
+				{"exp": nil},
+				{"exp": "never"},
+				{"nbf": in(61 * time.Second)},
+				{"iss": "other"},
+				{"iss": nil},
+				{"aud": "other"},
+				{"aud": nil},
+				{"aud": nil, "AUD": "shop"},
+				{"iss": "other", "iſſ": "issuer"},
+				{"exp": nil, "Exp": in(time.Hour)},
 			},
 		} {
 			for _, claims := range all {
@@ -94,7 +103,10 @@ func TestForgedTokensAreRefused(t *testing.T) {
 		private := must(rsa.GenerateKey(rand.Reader, 1024)) // small, to be quick
 		key := tokenKey{jose.JSONWebKey{Key: private, KeyID: "rsa"}, jose.RS256}
 		curve := tokenKey{jose.JSONWebKey{Key: must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))}, jose.ES256}
-		secret := tokenKey{jose.JSONWebKey{Key: []byte(strings.Repeat("s", 64)), KeyID: "hmac", Algorithm: "HS256"}, jose.HS256}
+		secret := tokenKey{
+			jose.JSONWebKey{Key: []byte(strings.Repeat("s", 64)), KeyID: "hmac", Algorithm: "HS256"},
+			jose.HS256,
+		}
 		forEncryption := newTokenKey("enc")
 		forEncryption.Use = "enc"
 		l.serve(guardedBy(&gateway.Auth{JWT: key.staticJWT(curve, secret, forEncryption)}, "in"))
@@ -106,7 +118,8 @@ func TestForgedTokensAreRefused(t *testing.T) {
 		asSecret := func(secret []byte) string {
 			return tokenKey{jose.JSONWebKey{Key: secret, KeyID: "rsa"}, jose.HS256}.bearer(nil)
 		}
-		genuine, other := strings.Split(key.bearer(nil), "."), strings.Split(key.bearer(tokenClaims{"sub": "root"}), ".")
+		genuine := strings.Split(key.bearer(nil), ".")
+		other := strings.Split(key.bearer(tokenClaims{"sub": "root"}), ".")
 		for what, header := range map[string]string{
 			"the public key as a secret":   asSecret(public),
 			"its PEM as a secret":          asSecret(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public})),
@@ -127,7 +140,8 @@ func TestScopesAndClaimsAreRequired(t *testing.T) {
 	inLab(t, func(l *lab) {
 		key := newTokenKey("k")
 		l.serve(
-			guardedBy(&gateway.Auth{JWT: key.staticJWT(), Scopes: []string{"read", "write"}}, "scoped", under("/scopes")...),
+			guardedBy(&gateway.Auth{JWT: key.staticJWT(), Scopes: []string{"read", "write"}},
+				"scoped", under("/scopes")...),
 			guardedBy(&gateway.Auth{JWT: key.staticJWT(), Claims: map[string][]string{
 				"realm.roles": {"admin", "owner"}, "https://shop.test/level": {"10000000000000001", "true"},
 			}}, "in"),
@@ -160,7 +174,9 @@ func TestBackendGetsOnlyVerifiedClaims(t *testing.T) {
 		tokens.ConsumerClaim, tokens.ClaimHeaders = "azp", map[string]string{"groups": "X-Groups", "email": "X-Email"}
 		l.open(gateway.Config{}, gateway.Spec{
 			Consumers: []gateway.Consumer{{Name: "app", APIKeys: []string{"secret"}}},
-			Routes:    []gateway.Route{{Name: "r", Backends: to(web.addr), Auth: &gateway.Auth{JWT: tokens, APIKeyHeader: "Key"}}},
+			Routes: []gateway.Route{
+				{Name: "r", Backends: to(web.addr), Auth: &gateway.Auth{JWT: tokens, APIKeyHeader: "Key"}},
+			},
 		})
 		forged := []string{"X-Groups: root", "X-Email: root", "X_email: root", "X-Consumer: root"}
 		header := key.bearer(tokenClaims{"azp": "app", "groups": []string{"a", "b"}})
@@ -170,7 +186,8 @@ func TestBackendGetsOnlyVerifiedClaims(t *testing.T) {
 		expectHeaders(l, web.last(l).Header, "X-Groups: ", "X-Email: ", "X-Consumer: ")
 		l.get("/", append(forged, "Key: secret")...)
 		expectHeaders(l, web.last(l).Header, "X-Groups: ", "X-Email: ", "X-Consumer: app")
-		expect(l, "a key, and a token in disguise", l.get("/", "Key: secret", "Authorization: Bearer\tunverified").verdict(), "401")
+		expect(l, "a key, and a token in disguise",
+			l.get("/", "Key: secret", "Authorization: Bearer\tunverified").verdict(), "401")
 	})
 }
 
@@ -180,7 +197,10 @@ func TestClaimsMayHaveDotsInTheirNames(t *testing.T) {
 		l.serve(guardedBy(&gateway.Auth{JWT: key.staticJWT(), Claims: map[string][]string{
 			"kubernetes.io.namespace": {"ci"}, "https://shop.test/claims.role": {"admin"},
 		}}, "in"))
-		claims := tokenClaims{"kubernetes.io": tokenClaims{"namespace": "ci"}, "https://shop.test/claims": tokenClaims{"role": "admin"}}
+		claims := tokenClaims{
+			"kubernetes.io":            tokenClaims{"namespace": "ci"},
+			"https://shop.test/claims": tokenClaims{"role": "admin"},
+		}
 		expect(l, "with both", l.get("/", key.bearer(claims)).verdict(), "in")
 		claims["kubernetes.io"] = tokenClaims{"namespace": "other"}
 		expect(l, "from another namespace", l.get("/", key.bearer(claims)).verdict(), "403")
@@ -192,7 +212,8 @@ func TestTokenWithoutAudienceNeedsThatChoice(t *testing.T) {
 		key := newTokenKey("k")
 		either, none := key.staticJWT(), key.staticJWT()
 		either.NoAudience, none.NoAudience, none.Audiences = true, true, nil
-		l.serve(guardedBy(&gateway.Auth{JWT: either}, "either"), guardedBy(&gateway.Auth{JWT: none}, "none", under("/none")...))
+		l.serve(guardedBy(&gateway.Auth{JWT: either}, "either"),
+			guardedBy(&gateway.Auth{JWT: none}, "none", under("/none")...))
 		for audience, want := range map[any]string{nil: "either none", "shop": "either 401", "other": "401 401"} {
 			header := key.bearer(tokenClaims{"aud": audience})
 			expect(l, "verdicts", l.get("/", header).verdict()+" "+l.get("/none", header).verdict(), want)
@@ -204,6 +225,7 @@ func TestMissingScopeIsNamedToTheClient(t *testing.T) {
 	inLab(t, func(l *lab) {
 		key := newTokenKey("k")
 		l.serve(guardedBy(&gateway.Auth{JWT: key.staticJWT(), Scopes: []string{"read", "write"}}, "in"))
-		expectHeaders(l, l.get("/", key.bearer(nil)).Header, `Www-Authenticate: Bearer realm="restricted", error="insufficient_scope", scope="read write"`)
+		expectHeaders(l, l.get("/", key.bearer(nil)).Header,
+			`Www-Authenticate: Bearer realm="restricted", error="insufficient_scope", scope="read write"`)
 	})
 }

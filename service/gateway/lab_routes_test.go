@@ -63,12 +63,14 @@ func (l *lab) listVerdicts(n int, target string, headers ...string) string {
 	return strings.Join(all, " ")
 }
 
-// expectShare checks that count of n draws fit a chance. By Bernstein's inequality it errs less than once in a billion times.
+// expectShare checks that count of n draws fit a chance. By Bernstein's inequality it errs less than once in a billion
+// times.
 func expectShare(t testing.TB, what string, count, n int, chance float64) {
 	t.Helper()
 	const logOdds = 22.0
 	mean := float64(n) * chance
-	if margin := logOdds/3 + math.Sqrt(logOdds*logOdds/9+2*logOdds*mean*(1-chance)); math.Abs(float64(count)-mean) > margin {
+	margin := logOdds/3 + math.Sqrt(logOdds*logOdds/9+2*logOdds*mean*(1-chance))
+	if math.Abs(float64(count)-mean) > margin {
 		t.Errorf("%s: %d of %d, want %.0f ± %.0f", what, count, n, mean, margin)
 	}
 }

@@ -90,7 +90,9 @@ func (l *lab) startBackend(host string, handler http.HandlerFunc) string {
 // startNamed starts backends that answer with their host's name.
 func (l *lab) startNamed(hosts ...string) (addrs []string) {
 	for _, host := range hosts {
-		addrs = append(addrs, l.startBackend(host, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, host) }))
+		addrs = append(addrs, l.startBackend(host, func(w http.ResponseWriter, _ *http.Request) {
+			io.WriteString(w, host)
+		}))
 	}
 	return addrs
 }
@@ -111,7 +113,10 @@ func (l *lab) newClient(host string) *http.Client {
 		return l.dial(host, port)
 	}
 	l.Cleanup(transport.CloseIdleConnections)
-	return &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	return &http.Client{
+		Transport:     transport,
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
 }
 
 // reply is a response with its whole body.

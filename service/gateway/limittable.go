@@ -7,14 +7,15 @@ import (
 	"time"
 )
 
-// limitTables holds the counts of rate limits and quotas, by limit.id. A table outlives its limit until its counts have expired,
-// so that a route that is removed and put back does not start afresh.
+// limitTables holds the counts of rate limits and quotas, by limit.id. A table outlives its limit until its counts have
+// expired, so that a route that is removed and put back does not start afresh.
 type limitTables struct {
 	byID     sync.Map
 	inFlight inFlightTable
 }
 
-// limitTable holds the counts of one limit, by a seeded hash of the key, so that a long key takes no more room than a short one.
+// limitTable holds the counts of one limit, by a seeded hash of the key, so that a long key takes no more room than a
+// short one.
 type limitTable struct {
 	seed  maphash.Seed
 	epoch time.Time
@@ -34,7 +35,11 @@ type limitEntry struct {
 func (all *limitTables) tableOf(l *limit) *limitTable {
 	table, ok := all.byID.Load(l.id)
 	if !ok {
-		table, _ = all.byID.LoadOrStore(l.id, &limitTable{seed: maphash.MakeSeed(), epoch: time.Now(), entries: map[uint64]limitEntry{}})
+		table, _ = all.byID.LoadOrStore(l.id, &limitTable{
+			seed:    maphash.MakeSeed(),
+			epoch:   time.Now(),
+			entries: map[uint64]limitEntry{},
+		})
 	}
 	return table.(*limitTable)
 }
@@ -59,7 +64,8 @@ func (t *limitTable) takeToken(l *limit, key string, maxKeys int) allowance {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Since(t.epoch)
-	used := min(capacity, max(0, t.entries[hash].until-now)) // it exceeds the capacity only if the limit has been changed
+	// It exceeds the capacity only if the limit has been changed.
+	used := min(capacity, max(0, t.entries[hash].until-now))
 	if used+interval > capacity {
 		t.storeEntry(hash, limitEntry{until: now + used}, now, maxKeys)
 		return allowance{limit: l.requests, reset: used, retryAfter: used + interval - capacity}
@@ -83,7 +89,8 @@ func (t *limitTable) countInWindow(key string, delta int64, end time.Time, maxKe
 	return entry.count
 }
 
-// storeEntry lets each new key pay for the cleaning: it drops the expired entries of a sample, and in a full table the least used.
+// storeEntry lets each new key pay for the cleaning: it drops the expired entries of a sample, and in a full table the
+// least used.
 func (t *limitTable) storeEntry(hash uint64, entry limitEntry, now time.Duration, maxKeys int) {
 	if _, known := t.entries[hash]; !known {
 		var victim uint64

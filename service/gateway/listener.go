@@ -132,7 +132,8 @@ func (c *compiler) joinPort(l *listener, spec *Listener) {
 	}
 	switch other, isTaken := p.byHost.get(host); {
 	case p.protocol != protocol:
-		c.Addf("Protocol", "%s cannot share its address with listener %q, which has %s", l.protocol, p.listeners[0].name, p.listeners[0].protocol)
+		c.Addf("Protocol", "%s cannot share its address with listener %q, which has %s",
+			l.protocol, p.listeners[0].name, p.listeners[0].protocol)
 	case p.proxyProtocol != spec.ProxyProtocol:
 		c.Addf("ProxyProtocol", "must be as in listener %q, which has the same address", p.listeners[0].name)
 	case isTaken:

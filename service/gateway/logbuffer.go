@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// LogBuffer gathers the lines of an access log, and writes them at 64 KiB or after 100 ms. That saves a system call for each request,
-// at the price of the last lines if the process dies. It never splits what one Write has given it. It is safe for concurrent use.
+// LogBuffer gathers the lines of an access log, and writes them at 64 KiB or after 100 ms. That saves a system call for
+// each request, at the price of the last lines if the process dies. It never splits what one Write has given it. It is
+// safe for concurrent use.
 type LogBuffer struct {
 	mu    sync.Mutex // held across the write, so that a slow writer slows the requests instead of filling the memory
 	w     io.Writer
@@ -41,7 +42,8 @@ func (b *LogBuffer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Flush writes what waits, and returns the last error of the writer since the previous call. The lines of a failed write are lost.
+// Flush writes what waits, and returns the last error of the writer since the previous call. The lines of a failed
+// write are lost.
 func (b *LogBuffer) Flush() (err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -8,10 +8,11 @@ import (
 	"sync"
 )
 
-// NTLM and Negotiate log a connection in, not a request (RFC 4559 section 6). A backend's connection that has carried such
-// credentials never returns to the pool: it is kept for the client's connection, or closed.
+// NTLM and Negotiate log a connection in, not a request (RFC 4559 section 6). A backend's connection that has carried
+// such credentials never returns to the pool: it is kept for the client's connection, or closed.
 
-// cutLoginScheme reports whether a header with credentials or a challenge has such a scheme, and whether a token follows it.
+// cutLoginScheme reports whether a header with credentials or a challenge has such a scheme, and whether a token
+// follows it.
 func cutLoginScheme(values []string) (hasToken, found bool) {
 	for value := range headerElements(values) {
 		for _, scheme := range [...]string{"NTLM", "Negotiate", "Kerberos", "CredSSP"} {
@@ -28,7 +29,8 @@ func (o *outbound) logsIn() bool {
 	return found
 }
 
-// loginSlot holds the idle connection on which a client has logged in last. Its methods accept nil, which keeps nothing.
+// loginSlot holds the idle connection on which a client has logged in last. Its methods accept nil, which keeps
+// nothing.
 type loginSlot struct {
 	mu        sync.Mutex
 	conn      *http1Conn
@@ -106,8 +108,8 @@ func (x *exchange) backendOfLogin() *backend {
 	return nil
 }
 
-// offerLogin lets a call use and keep its client's connection. A proxy, and whoever speaks HTTP/2, may send the requests of many
-// clients on one connection, so for them it lasts only from one step of a login to the next.
+// offerLogin lets a call use and keep its client's connection. A proxy, and whoever speaks HTTP/2, may send the
+// requests of many clients on one connection, so for them it lasts only from one step of a login to the next.
 func (x *exchange) offerLogin(c *call) {
 	c.isClientShared = x.isPeerProxy || x.request.ProtoMajor != 1
 	if x.conn == nil || c.isHedged() || c.isClientShared && !c.logsIn() {
@@ -126,7 +128,8 @@ func (x *exchange) offerLogin(c *call) {
 // slotAfter returns where a connection that has carried a login goes after that response.
 func (o *outbound) slotAfter(response *http.Response) *loginSlot {
 	if o.isClientShared {
-		if goesOn, _ := cutLoginScheme(response.Header["Www-Authenticate"]); !goesOn || response.StatusCode != http.StatusUnauthorized {
+		goesOn, _ := cutLoginScheme(response.Header["Www-Authenticate"])
+		if !goesOn || response.StatusCode != http.StatusUnauthorized {
 			return nil
 		}
 	}

@@ -34,7 +34,11 @@ func (l *lab) startNTLMBackend(host string, open *atomic.Int64) string {
 }
 
 func TestLoginOfAConnectionBelongsToItsClient(t *testing.T) {
-	for client, afterwards := range map[string]string{"direct": "admin admin admin", "proxy": "401 401 401", "HTTP/2": "401 401 401"} {
+	for client, afterwards := range map[string]string{
+		"direct": "admin admin admin",
+		"proxy":  "401 401 401",
+		"HTTP/2": "401 401 401",
+	} {
 		inLab(t, func(l *lab) {
 			var open atomic.Int64
 			var cfg gateway.Config
@@ -54,7 +58,8 @@ func TestLoginOfAConnectionBelongsToItsClient(t *testing.T) {
 			expect(l, client+" afterwards", l.listVerdicts(3, "/"), afterwards)
 			stranger := l.dialWire("80")
 			for range 20 {
-				expect(l, "a stranger beside "+client, stranger.say(plainGet).hearReply().StatusCode, http.StatusUnauthorized)
+				expect(l, "a stranger beside "+client, stranger.say(plainGet).hearReply().StatusCode,
+					http.StatusUnauthorized)
 			}
 			l.settledStats()
 			before := open.Load()

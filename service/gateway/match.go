@@ -12,20 +12,22 @@ import (
 
 // Match is a set of conditions that a request must all satisfy. The zero value matches any request.
 //
-// Among the matches for one host, the first of these that differs decides, as in the Gateway API: an exact path; the longer prefix;
-// a method; more headers, among which cookies and MediaType count; more query parameters; the earlier route. Regular expressions
-// come after all prefixes but "/".
+// Among the matches for one host, the first of these that differs decides, as in the Gateway API: an exact path; the
+// longer prefix; a method; more headers, among which cookies and MediaType count; more query parameters; the earlier
+// route. Regular expressions come after all prefixes but "/".
 //
 // Paths are compared in a normal form, in which "%61" equals "a" but "%2F" does not equal "/". Case counts.
 type Match struct {
-	// At most one of these five is set. Only Regexp and Pattern have wildcards; "*" and "{id}" in the others are literal.
+	// At most one of these five is set. Only Regexp and Pattern have wildcards; "*" and "{id}" in the others are
+	// literal.
 	Prefix string // by whole segments: "/api" and "/api/" both match "/api" and "/api/users", but not "/apis"
 	Path   string // exactly
 	Regexp string // RE2 syntax; it must match the whole path
 	Start  string // a prefix of characters: "/api" matches "/apis" too. It ranks among the prefixes by its length
 
-	// Pattern is an expression in RE2 syntax as in a location of nginx. It is searched for in the path, which is decoded and has its
-	// slashes merged, and a [Template] can use its groups. Of two that match, the earlier route's wins, whatever else they ask for.
+	// Pattern is an expression in RE2 syntax as in a location of nginx. It is searched for in the path, which is
+	// decoded and has its slashes merged, and a [Template] can use its groups. Of two that match, the earlier route's
+	// wins, whatever else they ask for.
 	Pattern string
 
 	Method  string
@@ -33,8 +35,8 @@ type Match struct {
 	Query   []ValueMatch // the first value counts
 	Cookies []ValueMatch
 
-	// MediaType must be named in the Accept header, with at least the parameters that it has here. This tells versions of an API
-	// apart: "application/vnd.shop.v2+json", "application/json; version=2".
+	// MediaType must be named in the Accept header, with at least the parameters that it has here. This tells versions
+	// of an API apart: "application/vnd.shop.v2+json", "application/json; version=2".
 	MediaType string
 }
 
@@ -100,7 +102,8 @@ type valueCondition struct {
 // compileMatchers must be called for each route, in their order.
 func (c *compiler) compileMatchers(hosts []string, oneLabel bool, matches []Match) {
 	rs := c.routes
-	rs.firstMatchers, rs.firstHosts = append(rs.firstMatchers, int32(rs.matchers.length)), append(rs.firstHosts, int32(len(rs.hostNumbers)))
+	rs.firstMatchers, rs.firstHosts =
+		append(rs.firstMatchers, int32(rs.matchers.length)), append(rs.firstHosts, int32(len(rs.hostNumbers)))
 	for i, host := range hosts {
 		rs.hostNumbers = append(rs.hostNumbers, c.numberHost(i, host))
 	}
@@ -203,13 +206,19 @@ func (c *compiler) compileMatch(i int, spec *Match, m *selector) {
 }
 
 func (m *Match) countPaths() int {
-	return min(1, len(m.Prefix)) + min(1, len(m.Path)) + min(1, len(m.Regexp)) + min(1, len(m.Start)) + min(1, len(m.Pattern))
+	return min(1, len(m.Prefix)) + min(1, len(m.Path)) + min(1, len(m.Regexp)) + min(1, len(m.Start)) +
+		min(1, len(m.Pattern))
 }
 
 func (c *compiler) compileValueMatches(into *conditions, field string, source valueSource, specs []ValueMatch) {
 	for i, spec := range specs {
 		faults := len(c.Faults)
-		v := valueCondition{source: source, name: spec.Name, value: spec.Value, pattern: c.compileRegexp("Regexp", spec.Regexp)}
+		v := valueCondition{
+			source:  source,
+			name:    spec.Name,
+			value:   spec.Value,
+			pattern: c.compileRegexp("Regexp", spec.Regexp),
+		}
 		if spec.Name == "" || source != inQuery && !isToken(spec.Name) {
 			c.Addf("Name", "must be the name of a %s", source)
 		}

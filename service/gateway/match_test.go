@@ -49,7 +49,9 @@ func TestEachKindOfMatch(t *testing.T) {
 		{gateway.Match{Cookies: valueIs("v", "1")}, []string{"/\nCookie: a=b; v=1", "/\nCookie: a=b\nCookie: v=\"1\""}, []string{"/\nCookie: vv=1; V=1; a=v=1"}},
 		{gateway.Match{MediaType: "application/json; version=2"},
 			[]string{"/\nAccept: text/html, Application/JSON;q=0.5;Version=\"2\""},
-			[]string{"/", "/\nAccept: */*", "/\nAccept: application/json", "/\nAccept: application/json;version=2;q=0.0"}},
+			[]string{
+				"/", "/\nAccept: */*", "/\nAccept: application/json", "/\nAccept: application/json;version=2;q=0.0",
+			}},
 	} {
 		routes := must(gateway.NewRoutes(gateway.Spec{Routes: []gateway.Route{saying("r", c.match)}}))
 		for i, request := range slices.Concat(c.hits, c.misses) {
@@ -66,9 +68,19 @@ func TestPrecedenceIsThatOfTheGatewayAPI(t *testing.T) {
 	at := func(host string) gateway.Route { return gateway.Route{Hosts: []string{host}} }
 	ranked := []gateway.Route{at("a.shop.test"), at("*.shop.test"), at("*.test")}
 	for _, m := range []gateway.Match{
-		{Path: "/a/b"}, {Prefix: "/a/b/"}, {Prefix: "/a/b"}, {Prefix: "/a", Method: "GET"}, {Prefix: "/a", Headers: two},
-		{Prefix: "/a", Headers: two[:1], Query: two[:1]}, {Prefix: "/a", Cookies: two[:1]}, {Prefix: "/a", Query: two},
-		{Prefix: "/a", Query: two[:1]}, {Prefix: "/a"}, {Regexp: "/a.*"}, {Prefix: "/", Method: "GET"}, {},
+		{Path: "/a/b"},
+		{Prefix: "/a/b/"},
+		{Prefix: "/a/b"},
+		{Prefix: "/a", Method: "GET"},
+		{Prefix: "/a", Headers: two},
+		{Prefix: "/a", Headers: two[:1], Query: two[:1]},
+		{Prefix: "/a", Cookies: two[:1]},
+		{Prefix: "/a", Query: two},
+		{Prefix: "/a", Query: two[:1]},
+		{Prefix: "/a"},
+		{Regexp: "/a.*"},
+		{Prefix: "/", Method: "GET"},
+		{},
 	} {
 		ranked = append(ranked, gateway.Route{Matches: []gateway.Match{m}})
 	}
@@ -96,16 +108,33 @@ func TestHostsChooseListenerAndRoute(t *testing.T) {
 	g := must(gateway.Open(gateway.Config{Routes: must(gateway.NewRoutes(gateway.Spec{
 		Listeners: []gateway.Listener{{Name: "rest"}, {Name: "inner", Host: "*.inner.test"}},
 		Routes: []gateway.Route{
-			on(saying("any"), "rest"), on(saying("wildcard"), "rest", "*.shop.test"), ingress, on(saying("address"), "rest", "10.0.0.1", "fd00::1"),
-			on(saying("exact", under("/only")...), "rest", "a.shop.test"), on(saying("inner"), "inner", "a.inner.test", "outer.test"),
+			on(saying("any"), "rest"),
+			on(saying("wildcard"), "rest", "*.shop.test"),
+			ingress,
+			on(saying("address"), "rest", "10.0.0.1", "fd00::1"),
+			on(saying("exact", under("/only")...), "rest", "a.shop.test"),
+			on(saying("inner"), "inner", "a.inner.test", "outer.test"),
 		},
 	}))}))
 	defer g.Close()
 	for target, want := range map[string]string{
-		"a.shop.test/only": "exact", "A.SHOP.test.:81/only": "exact", "a.shop.test../only": "exact", "a.shop.test:1:2/only": "Bad Request\n", "a.shop.test/other": "wildcard",
-		"a.b.shop.test/": "wildcard", "shop.test/": "any", "ashop.test/": "any", "a.one.test/": "one label", "a.b.one.test/": "any",
-		"10.0.0.1:80/": "address", "[FD00::1]/": "address", "[fd00::1]:80/": "address", "/": "any",
-		"a.inner.test/": "inner", "b.inner.test/": "Not Found\n", "outer.test/": "any",
+		"a.shop.test/only":     "exact",
+		"A.SHOP.test.:81/only": "exact",
+		"a.shop.test../only":   "exact",
+		"a.shop.test:1:2/only": "Bad Request\n",
+		"a.shop.test/other":    "wildcard",
+		"a.b.shop.test/":       "wildcard",
+		"shop.test/":           "any",
+		"ashop.test/":          "any",
+		"a.one.test/":          "one label",
+		"a.b.one.test/":        "any",
+		"10.0.0.1:80/":         "address",
+		"[FD00::1]/":           "address",
+		"[fd00::1]:80/":        "address",
+		"/":                    "any",
+		"a.inner.test/":        "inner",
+		"b.inner.test/":        "Not Found\n",
+		"outer.test/":          "any",
 	} {
 		host, path, _ := strings.Cut(target, "/")
 		r, w := newIncoming("GET", "/"+path), httptest.NewRecorder()
@@ -145,7 +174,14 @@ func matchNaively(routes []gateway.Route, r *http.Request) (winner string) {
 			case m.Regexp != "":
 				kind = 1
 			}
-			rank := []int{hostRank, kind, length, min(1, len(m.Method)), len(m.Headers) + len(m.Cookies) + min(1, len(m.MediaType)), len(m.Query)}
+			rank := []int{
+				hostRank,
+				kind,
+				length,
+				min(1, len(m.Method)),
+				len(m.Headers) + len(m.Cookies) + min(1, len(m.MediaType)),
+				len(m.Query),
+			}
 			if slices.Compare(rank, best) > 0 {
 				best, winner = rank, route.Name
 			}
@@ -170,7 +206,10 @@ func rankHostNaively(route gateway.Route, host string) int {
 	return rank
 }
 
-var naivePatterns = map[string]*regexp.Regexp{"/a.*": regexp.MustCompile("^/a.*$"), ".*/b": regexp.MustCompile("^.*/b$")}
+var naivePatterns = map[string]*regexp.Regexp{
+	"/a.*": regexp.MustCompile("^/a.*$"),
+	".*/b": regexp.MustCompile("^.*/b$"),
+}
 
 func holdsNaively(m gateway.Match, r *http.Request) bool {
 	path := r.URL.Path
@@ -244,9 +283,13 @@ func compareWithNaiveMatcher(t *testing.T, roll routeDice, requests int) {
 	}
 	routes := must(gateway.NewRoutes(gateway.Spec{Routes: all}))
 	for range requests {
-		r := must(http.NewRequest(roll.pick("GET", "PUT"), "http://"+roll.rollHost()+roll.rollPath()+roll.pick("", "?x=1", "?y=2&x=2"), nil))
+		r := must(http.NewRequest(roll.pick("GET", "PUT"),
+			"http://"+roll.rollHost()+roll.rollPath()+roll.pick("", "?x=1", "?y=2&x=2"), nil))
 		r.Header = http.Header{
-			"X": {roll.pick("1", "2")}, "Y": {"1"}, "Cookie": {roll.pick("x=1", "x=2; y=1")}, "Accept": {roll.pick("c/d", "c/d, a/b")},
+			"X":      {roll.pick("1", "2")},
+			"Y":      {"1"},
+			"Cookie": {roll.pick("x=1", "x=2; y=1")},
+			"Accept": {roll.pick("c/d", "c/d, a/b")},
 		}
 		want := matchNaively(all, r)
 		if got, _ := routes.Match("", r); got != want {
@@ -258,7 +301,8 @@ func compareWithNaiveMatcher(t *testing.T, roll routeDice, requests int) {
 		}
 		for _, other := range e.Others {
 			i := slices.IndexFunc(all, func(route gateway.Route) bool { return route.Name == other.Route })
-			if wouldMatch := matchNaively(all[i:i+1], r) != ""; wouldMatch != strings.HasPrefix(other.Reason, "it matches too") {
+			wouldMatch := matchNaively(all[i:i+1], r) != ""
+			if wouldMatch != strings.HasPrefix(other.Reason, "it matches too") {
 				t.Fatalf("%s %s %v: %+v is said to miss because %s", r.Method, r.URL, r.Header, all[i], other.Reason)
 			}
 		}
@@ -272,7 +316,9 @@ func TestMatchAndExplainAgreeWithANaiveMatcher(t *testing.T) {
 }
 
 func FuzzMatch(f *testing.F) {
-	f.Add([]byte("\x05 the bytes are the dice that make routes, and then the requests that are matched against these routes, one by one"))
+	f.Add(
+		[]byte("\x05 the bytes are the dice that make routes, and then the requests that are matched against these routes, one by one"),
+	)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		next := 0
 		compareWithNaiveMatcher(t, func(n int) int {

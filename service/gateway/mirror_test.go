@@ -30,8 +30,12 @@ func TestMirrorGetsTheRequestButNotWhatIsMeantForTheBackend(t *testing.T) {
 			return &gateway.HeaderChanges{Set: map[string]string{name: "1"}}
 		}
 		l.open(gateway.Config{Limits: gateway.Limits{ReplayBytes: 10}}, gateway.Spec{Routes: []gateway.Route{{
-			Name: "r", RequestHeaders: set("Route"), Backends: []gateway.Backend{{Addrs: []string{web.addr}, RequestHeaders: set("Secret")}},
-			Mirrors: []gateway.Mirror{{Backend: gateway.Backend{Addrs: []string{copies.addr}, RequestHeaders: set("Copy")}}},
+			Name:           "r",
+			RequestHeaders: set("Route"),
+			Backends:       []gateway.Backend{{Addrs: []string{web.addr}, RequestHeaders: set("Secret")}},
+			Mirrors: []gateway.Mirror{
+				{Backend: gateway.Backend{Addrs: []string{copies.addr}, RequestHeaders: set("Copy")}},
+			},
 		}}})
 		for _, body := range []string{"", "ten bytes."} {
 			l.send("POST", "/p?q", body)
@@ -50,14 +54,21 @@ func TestMirrorGetsTheRequestButNotWhatIsMeantForTheBackend(t *testing.T) {
 func TestMirrorThatHangsDelaysNothingAndIsBounded(t *testing.T) {
 	inLab(t, func(l *lab) {
 		route := saying("web")
-		route.Mirrors = []gateway.Mirror{{Backend: to(l.startBackend("hangs", func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }))[0]}}
+		route.Mirrors = []gateway.Mirror{
+			{
+				Backend: to(l.startBackend("hangs", func(_ http.ResponseWriter, r *http.Request) {
+					<-r.Context().Done()
+				}))[0],
+			},
+		}
 		l.open(gateway.Config{Limits: gateway.Limits{Mirrors: 3}}, gateway.Spec{Routes: []gateway.Route{route}})
 		for round := uint64(1); round <= 2; round++ {
 			start := time.Now()
 			expect(l, "answers", l.tallyVerdicts(10, "/")["web"], 10)
 			expect(l, "delay", time.Since(start), 0)
 			stats := l.gateway.Stats()
-			expect(l, "mirrored and dropped", [2]uint64{stats.Mirrored, stats.MirrorsDropped}, [2]uint64{3 * round, 7 * round})
+			expect(l, "mirrored and dropped",
+				[2]uint64{stats.Mirrored, stats.MirrorsDropped}, [2]uint64{3 * round, 7 * round})
 			time.Sleep(31 * time.Second)
 		}
 	})

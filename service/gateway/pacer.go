@@ -14,8 +14,9 @@ type pacer struct {
 	yielder *netpoll.Yielder // nil before the first pause, which small computations never reach
 }
 
-// A time slice is a quarter of the last pause, within these bounds. The shortest is about what one request takes. It would starve the
-// computation on a saturated core, where each pause can last 10 ms, and where requests wait that long for each other.
+// A time slice is a quarter of the last pause, within these bounds. The shortest is about what one request takes. It
+// would starve the computation on a saturated core, where each pause can last 10 ms, and where requests wait that long
+// for each other.
 const shortestSlice, longestSlice = 100 * time.Microsecond, 500 * time.Microsecond
 
 // stepAndMaybePause is called once for each unit of work of up to a few microseconds.

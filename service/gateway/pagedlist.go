@@ -1,7 +1,7 @@
 package gateway
 
-// pagedList is a list that only grows. The runtime clears a new array without polling the network, about a megabyte in a
-// millisecond, so one array for all routes would hold requests up. The zero value is empty.
+// pagedList is a list that only grows. The runtime clears a new array without polling the network, about a megabyte in
+// a millisecond, so one array for all routes would hold requests up. The zero value is empty.
 type pagedList[T any] struct {
 	pages  [][]T
 	length int

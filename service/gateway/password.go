@@ -15,7 +15,8 @@ import (
 const (
 	hashFormats = `a hash by bcrypt, "$apr1$", "$1$" or "{SHA}"`
 
-	// maxPassword bounds the work for MD5 crypt, which hashes the password a thousand times. htpasswd takes no longer one.
+	// maxPassword bounds the work for MD5 crypt, which hashes the password a thousand times. htpasswd takes no longer
+	// one.
 	maxPassword = 256
 
 	cryptDigits = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"

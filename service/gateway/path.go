@@ -6,14 +6,16 @@ import (
 	"strings"
 )
 
-// A path has three forms here. The raw form is what the client sent, and is sent on. The normal form (RFC 3986 section 6.2.2) is
-// matched; all servers agree that it means the same. Lenient forms are what some servers make of it and others do not.
+// A path has three forms here. The raw form is what the client sent, and is sent on. The normal form (RFC 3986 section
+// 6.2.2) is matched; all servers agree that it means the same. Lenient forms are what some servers make of it and
+// others do not.
 
 // rawPath returns the path of u as it was written.
 func rawPath(u *url.URL) string {
 	if u.RawPath != "" {
 		// EscapedPath would encode characters such as | again.
-		if path, err := url.PathUnescape(u.RawPath); err == nil && path == u.Path && !strings.ContainsAny(u.RawPath, " \r\n") {
+		path, err := url.PathUnescape(u.RawPath)
+		if err == nil && path == u.Path && !strings.ContainsAny(u.RawPath, " \r\n") {
 			return u.RawPath
 		}
 	}
@@ -31,8 +33,8 @@ func setRawPath(u *url.URL, raw string) {
 	}
 }
 
-// oddInPath marks the bytes that have a meaning of their own, or are not allowed as they are. "/" is not among them; ";" is, since it
-// starts parameters for some servers.
+// oddInPath marks the bytes that have a meaning of their own, or are not allowed as they are. "/" is not among them;
+// ";" is, since it starts parameters for some servers.
 var oddInPath = markBytesExcept("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._~!$&'()*+,=:@/")
 
 // isPlainPath reports whether all forms of the path are the same, and none has a dot segment. Most paths are plain.
@@ -65,7 +67,8 @@ func hexValue(b byte) int {
 	return strings.IndexByte("0123456789abcdef", b)
 }
 
-// normalizePath decodes what need not be encoded, and encodes the rest in upper case. Delimiters stay as they are written.
+// normalizePath decodes what need not be encoded, and encodes the rest in upper case. Delimiters stay as they are
+// written.
 func normalizePath(raw string) string {
 	var normal strings.Builder
 	normal.Grow(len(raw))
@@ -128,7 +131,8 @@ func lenientForms(normal string) (forms []string) {
 	}
 }
 
-// isUnsafePath reports whether some server would resolve a normal path to another place: by a dot segment, or by ending it at NUL.
+// isUnsafePath reports whether some server would resolve a normal path to another place: by a dot segment, or by ending
+// it at NUL.
 func isUnsafePath(normal string) bool {
 	lenient := dropParameters(decodeSlashes(normal)) + "/" // it has the dot segments of all forms
 	return strings.Contains(lenient, "/./") || strings.Contains(lenient, "/../") || strings.Contains(normal, "%00")

@@ -16,7 +16,8 @@ import (
 func guardedPaths(backends []gateway.Backend) []gateway.Route {
 	return []gateway.Route{
 		{Name: "public", Backends: backends},
-		saying("guard", gateway.Match{Prefix: "/admin"}, gateway.Match{Prefix: "/api/admin"}, gateway.Match{Path: "/metrics"}),
+		saying("guard", gateway.Match{Prefix: "/admin"}, gateway.Match{Prefix: "/api/admin"},
+			gateway.Match{Path: "/metrics"}),
 		{Name: "spelled out", Matches: under("/admin%2Fpublic"), Backends: backends},
 	}
 }
@@ -44,7 +45,9 @@ func TestPathsWithTwoReadingsAreRefused(t *testing.T) {
 
 // The public route never gets a path that one of several kinds of server would resolve to a guarded one.
 func FuzzPath(f *testing.F) {
-	for _, seed := range []string{"/a/../admin", "//admin", "/api;%2Fx/admin", "/%61dmin;x", "/a%5C..%5Cmetrics", "/api/./admin/", "/x"} {
+	for _, seed := range []string{
+		"/a/../admin", "//admin", "/api;%2Fx/admin", "/%61dmin;x", "/a%5C..%5Cmetrics", "/api/./admin/", "/x",
+	} {
 		f.Add(seed)
 	}
 	routes := must(gateway.NewRoutes(gateway.Spec{Routes: guardedPaths(nil)}))
@@ -59,7 +62,8 @@ func FuzzPath(f *testing.F) {
 		}
 		withoutParameters, _ := url.PathUnescape(parameters.ReplaceAllString(target, ""))
 		for _, reading := range []string{u.Path, strings.ReplaceAll(u.Path, `\`, "/"), withoutParameters} {
-			if guarded.MatchString(path.Clean(reading+"x")) || !strings.HasSuffix(reading, "/") && guarded.MatchString(path.Clean(reading)) {
+			if guarded.MatchString(path.Clean(reading+"x")) ||
+				!strings.HasSuffix(reading, "/") && guarded.MatchString(path.Clean(reading)) {
 				t.Errorf("%q is public, and some server reads it as %q", target, path.Clean(reading))
 			}
 		}
@@ -89,7 +93,11 @@ func TestPathsWithTwoReadingsPassWhereTheRouteMakesNoDifference(t *testing.T) {
 			{"rewrite", "400", func(_, api *gateway.Route) { api.Rewrite = &gateway.Rewrite{Path: "/"} }},
 		} {
 			rest := gateway.Route{Name: "rest", Backends: web}
-			api := gateway.Route{Name: "api", Backends: web, Matches: []gateway.Match{{Regexp: "/projects/[^/]+/files"}, {Prefix: "/api"}}}
+			api := gateway.Route{
+				Name:     "api",
+				Backends: web,
+				Matches:  []gateway.Match{{Regexp: "/projects/[^/]+/files"}, {Prefix: "/api"}},
+			}
 			c.change(&rest, &api)
 			l.setSpec(gateway.Spec{Routes: []gateway.Route{rest, api}})
 			for _, target := range []string{"/projects/group%2Fapp/files", "//api/users", "/api;jsessionid=1"} {

@@ -20,8 +20,9 @@ func newSocketPeeker(conn net.Conn) *socketPeeker {
 	return nil
 }
 
-// sendIfQuiet calls send if the socket is open and has nothing to read, and reports whether it has. If send returns true, it then
-// waits until there is something. The peek thus takes the place of the read in vain that would otherwise follow the write.
+// sendIfQuiet calls send if the socket is open and has nothing to read, and reports whether it has. If send returns
+// true, it then waits until there is something. The peek thus takes the place of the read in vain that would otherwise
+// follow the write.
 func (p *socketPeeker) sendIfQuiet(send func() (awaitAnswer bool)) (isSent bool) {
 	p.raw.Read(func(fd uintptr) (isDone bool) { //nolint:errcheck // the next read fails too
 		if isSent {

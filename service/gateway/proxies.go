@@ -12,8 +12,8 @@ func (g *Gateway) isTrustedProxy(addr netip.Addr) bool {
 	return slices.ContainsFunc(g.trustedProxies, func(p netip.Prefix) bool { return p.Contains(addr) })
 }
 
-// believeProxy takes the client and the scheme from the headers of a trusted proxy. Most proxies write one kind of header and pass
-// the other on as the client has sent it, so the kinds are never mixed.
+// believeProxy takes the client and the scheme from the headers of a trusted proxy. Most proxies write one kind of
+// header and pass the other on as the client has sent it, so the kinds are never mixed.
 func (x *exchange) believeProxy() {
 	h := x.request.Header
 	if x.gateway.forwardedOnly {
@@ -26,7 +26,8 @@ func (x *exchange) believeProxy() {
 	if h["X-Forwarded-For"] == nil && h["Forwarded"] != nil {
 		x.translateForwarded()
 	}
-	// From the right, up to the first address that is not a trusted proxy's. What stands further left is that client's own claim.
+	// From the right, up to the first address that is not a trusted proxy's. What stands further left is that client's
+	// own claim.
 	hops := 0
 	for _, hop := range slices.Backward(slices.Collect(headerElements(h["X-Forwarded-For"]))) {
 		addr := parseAddr(hop)
@@ -57,7 +58,8 @@ func httpScheme(scheme string) string {
 	return ""
 }
 
-// translateForwarded writes what trusted proxies have said in Forwarded (RFC 7239) as X-Forwarded-For, -Proto and -Host.
+// translateForwarded writes what trusted proxies have said in Forwarded (RFC 7239) as X-Forwarded-For, -Proto and
+// -Host.
 func (x *exchange) translateForwarded() {
 	h := x.request.Header
 	var hops []string
@@ -105,8 +107,8 @@ func parseNodeAddr(node string) netip.Addr {
 	return parseAddr(node)
 }
 
-// splitBackward yields the parts of a list that has quoted strings, from the last, without empty ones. Read from the left, a
-// quote that the client has left open would swallow what the proxies have added.
+// splitBackward yields the parts of a list that has quoted strings, from the last, without empty ones. Read from the
+// left, a quote that the client has left open would swallow what the proxies have added.
 func splitBackward(list string, separator byte) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		end, isQuoted := len(list), false

@@ -20,7 +20,8 @@ func TestProxiesHeadersAreReadFromTheRight(t *testing.T) {
 		{sent: "X-Forwarded-For: 203.0.113.7\nX-Forwarded-Proto: https, http", want: "X-Forwarded-Proto: http"},
 		{sent: "X-Real-Ip: 203.0.113.7", want: "X-Real-Ip: 203.0.113.7\nForwarded: "},
 		{
-			sent: `Forwarded: for=198.51.100.1, For="[2001:db8::7]:4711";proto=https;host=b.test` + "\nForwarded: for=192.0.2.1;proto=http",
+			sent: `Forwarded: for=198.51.100.1, For="[2001:db8::7]:4711";proto=https;host=b.test` +
+				"\nForwarded: for=192.0.2.1;proto=http",
 			want: "X-Real-Ip: 2001:db8::7\nX-Forwarded-For: 2001:db8::7, 192.0.2.1, PROXY\nX-Forwarded-Proto: https\nX-Forwarded-Host: b.test",
 		},
 		{sent: "Forwarded: for=203.0.113.7", want: `Forwarded: for=203.0.113.7, for=PROXY;proto=http;host="shop.test"`},
@@ -29,16 +30,20 @@ func TestProxiesHeadersAreReadFromTheRight(t *testing.T) {
 		{sent: "Forwarded: for=198.51.100.1, for=unknown\nX-Real-Ip: 198.51.100.1", want: "X-Real-Ip: PROXY"},
 		{sent: "Forwarded: for=198.51.100.1;proto=https\nX-Forwarded-For: 203.0.113.7", want: "X-Real-Ip: 203.0.113.7\nX-Forwarded-Proto: http"},
 		{
-			forwardedOnly: true, sent: "Forwarded: for=203.0.113.7\nX-Forwarded-For: 198.51.100.1\nX-Forwarded-Proto: https",
-			want: "X-Real-Ip: 203.0.113.7\nX-Forwarded-For: 203.0.113.7, PROXY\nX-Forwarded-Proto: http",
+			forwardedOnly: true,
+			sent:          "Forwarded: for=203.0.113.7\nX-Forwarded-For: 198.51.100.1\nX-Forwarded-Proto: https",
+			want:          "X-Real-Ip: 203.0.113.7\nX-Forwarded-For: 203.0.113.7, PROXY\nX-Forwarded-Proto: http",
 		},
 	} {
 		inLab(t, func(l *lab) {
 			backend, proxy := l.startWitness("a"), l.net.Host("client").Addr()
 			trusted := []netip.Prefix{netip.PrefixFrom(proxy, 32), netip.MustParsePrefix("192.0.2.0/24")}
-			l.open(gateway.Config{TrustedProxies: trusted, ForwardedOnly: c.forwardedOnly}, gateway.Spec{Routes: []gateway.Route{{Name: "all", Backends: to(backend.addr)}}})
+			l.open(gateway.Config{TrustedProxies: trusted, ForwardedOnly: c.forwardedOnly}, gateway.Spec{
+				Routes: []gateway.Route{{Name: "all", Backends: to(backend.addr)}},
+			})
 			l.get("/", strings.Split(c.sent, "\n")...)
-			expectHeaders(l, backend.last(l).Header, strings.Split(strings.ReplaceAll(c.want, "PROXY", proxy.String()), "\n")...)
+			expectHeaders(l, backend.last(l).Header,
+				strings.Split(strings.ReplaceAll(c.want, "PROXY", proxy.String()), "\n")...)
 		})
 	}
 }

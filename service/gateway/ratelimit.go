@@ -11,11 +11,13 @@ import (
 	"time"
 )
 
-// RateLimit is a token bucket in the gateway's own memory, which lasts from one Routes to the next. A request beyond it gets 429 with
-// Retry-After. Responses have the headers RateLimit-Limit, RateLimit-Remaining and RateLimit-Reset of the limit that has least left.
-// Limits count in their order, up to the first that refuses; so one for each client belongs before one for all.
+// RateLimit is a token bucket in the gateway's own memory, which lasts from one Routes to the next. A request beyond it
+// gets 429 with Retry-After. Responses have the headers RateLimit-Limit, RateLimit-Remaining and RateLimit-Reset of the
+// limit that has least left. Limits count in their order, up to the first that refuses; so one for each client belongs
+// before one for all.
 type RateLimit struct {
-	Name string // limits with the same name must be equal, and count together; default: the route or consumer has its own
+	// limits with the same name must be equal, and count together; default: the route or consumer has its own.
+	Name string
 
 	// By gives each key a bucket. A request that lacks the key counts by its address. Default: one bucket for all.
 	By RequestKey
@@ -25,9 +27,10 @@ type RateLimit struct {
 	Burst    int64         // how many may come at once; default Requests
 }
 
-// Quota limits the requests in fixed windows of time. Config.Counter counts them, so several gateways can share it; with a short
-// window it is a rate limit for the whole cluster. It answers as a [RateLimit] does. A request that the gateway itself answers with
-// 429, 500 or 503 does not count. Counts stay when Requests changes; a quota with another Name starts afresh.
+// Quota limits the requests in fixed windows of time. Config.Counter counts them, so several gateways can share it;
+// with a short window it is a rate limit for the whole cluster. It answers as a [RateLimit] does. A request that the
+// gateway itself answers with 429, 500 or 503 does not count. Counts stay when Requests changes; a quota with another
+// Name starts afresh.
 type Quota struct {
 	Name string // as in [RateLimit]
 	By   RequestKey
@@ -41,8 +44,9 @@ type Quota struct {
 
 // Counter counts the requests of each [Quota].
 type Counter interface {
-	// Add adds delta to the number under key, which starts at 0, and returns the sum. The key is not used after expires. It is called
-	// concurrently: with 1 for each request, and with -1 for one that turns out not to count. ctx ends after 2 s.
+	// Add adds delta to the number under key, which starts at 0, and returns the sum. The key is not used after
+	// expires. It is called concurrently: with 1 for each request, and with -1 for one that turns out not to count. ctx
+	// ends after 2 s.
 	Add(ctx context.Context, key string, delta int64, expires time.Time) (int64, error)
 }
 
@@ -75,11 +79,17 @@ type limitOwner struct {
 	isConsumer, hasAuth bool
 }
 
-// compileLimits returns the rate limits, then the quotas from the shortest: a request that is refused must not use up a longer one.
+// compileLimits returns the rate limits, then the quotas from the shortest: a request that is refused must not use up a
+// longer one.
 func (c *compiler) compileLimits(owner limitOwner, rates []RateLimit, quotas []Quota) (all []limit) {
 	for i, spec := range rates {
 		faults := len(c.Faults)
-		l := limit{by: spec.By, requests: spec.Requests, per: cmp.Or(spec.Per, time.Second), burst: cmp.Or(spec.Burst, spec.Requests)}
+		l := limit{
+			by:       spec.By,
+			requests: spec.Requests,
+			per:      cmp.Or(spec.Per, time.Second),
+			burst:    cmp.Or(spec.Burst, spec.Requests),
+		}
 		checkQuantity(c, "Per", spec.Per)
 		checkQuantity(c, "Burst", spec.Burst)
 		if float64(l.burst)*float64(l.per) > float64(l.requests)*float64(maxLimitPeriod) && l.requests > 0 {
@@ -90,7 +100,14 @@ func (c *compiler) compileLimits(owner limitOwner, rates []RateLimit, quotas []Q
 	}
 	for i, spec := range quotas {
 		faults := len(c.Faults)
-		l := limit{by: spec.By, requests: spec.Requests, per: spec.Per, isQuota: true, isMonthly: spec.Monthly, failOpen: spec.FailOpen}
+		l := limit{
+			by:        spec.By,
+			requests:  spec.Requests,
+			per:       spec.Per,
+			isQuota:   true,
+			isMonthly: spec.Monthly,
+			failOpen:  spec.FailOpen,
+		}
 		if spec.Monthly && spec.Per == 0 {
 			l.per = 31 * 24 * time.Hour // for the order only
 		} else if spec.Monthly || spec.Per < time.Second || spec.Per > maxLimitPeriod {
@@ -151,7 +168,8 @@ var (
 	errCounter       = &refusal{http.StatusServiceUnavailable, "the Counter failed"}
 )
 
-// applyLimits counts the request against two lists from compileLimits, merged so that their order holds for both together.
+// applyLimits counts the request against two lists from compileLimits, merged so that their order holds for both
+// together.
 func (x *exchange) applyLimits(a, b []limit) *refusal {
 	for len(a)+len(b) > 0 {
 		next := &a
@@ -197,7 +215,8 @@ func (x *exchange) applyLimit(l *limit) *refusal {
 	} else {
 		left = g.limitTables.tableOf(l).takeToken(l, key, g.limits.LimitKeys)
 	}
-	if tightest := &x.response.allowance; tightest.limit == 0 || left.remaining < tightest.remaining || left.retryAfter > 0 {
+	tightest := &x.response.allowance
+	if tightest.limit == 0 || left.remaining < tightest.remaining || left.retryAfter > 0 {
 		*tightest = left
 	}
 	if left.retryAfter == 0 {
@@ -220,7 +239,8 @@ func (g *Gateway) addToQuota(ctx context.Context, c quotaCharge, delta int64) (i
 	}
 	ctx, cancel := context.WithTimeout(ctx, counterTimeout)
 	defer cancel()
-	if l.by.Header != "" || l.by.Cookie != "" || len(key) > 256 || key != "" && key[0] == '\n' { // a secret, or unwieldy
+	if l.by.Header != "" || l.by.Cookie != "" || len(key) > 256 || key != "" && key[0] == '\n' {
+		// A secret, or unwieldy.
 		key = fmt.Sprintf("%.16x", sha256.Sum256([]byte(key)))
 	}
 	return g.counter.Add(ctx, l.id+"/"+strconv.FormatInt(c.end.UnixMilli(), 10)+"/"+key, delta, c.end)
@@ -228,7 +248,8 @@ func (g *Gateway) addToQuota(ctx context.Context, c quotaCharge, delta int64) (i
 
 // maybeRefundQuotas takes a request back that has got nothing. Timeouts count, or expensive requests would be free.
 func (x *exchange) maybeRefundQuotas(status int) {
-	if status != http.StatusTooManyRequests && status != http.StatusInternalServerError && status != http.StatusServiceUnavailable {
+	if status != http.StatusTooManyRequests && status != http.StatusInternalServerError &&
+		status != http.StatusServiceUnavailable {
 		return
 	}
 	for _, charge := range x.charges {

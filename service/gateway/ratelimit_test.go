@@ -32,7 +32,8 @@ func hourly(requests int64, by gateway.RequestKey) []gateway.RateLimit {
 func TestBucketAllowsItsBurstAndThenItsRate(t *testing.T) {
 	inLab(t, func(l *lab) {
 		l.serve(limitedBy([]gateway.RateLimit{{Requests: 100}, {Requests: 6, Per: time.Minute, Burst: 3}}))
-		expectHeaders(l, l.get("/").Header, "Ratelimit-Limit: 6", "Ratelimit-Remaining: 2", "Ratelimit-Reset: 10", "Retry-After: ")
+		expectHeaders(l, l.get("/").Header, "Ratelimit-Limit: 6", "Ratelimit-Remaining: 2", "Ratelimit-Reset: 10",
+			"Retry-After: ")
 		expect(l, "the burst", l.listVerdicts(4, "/"), "ok ok 429 429")
 		time.Sleep(3 * time.Second)
 		expectHeaders(l, l.get("/").Header, "Ratelimit-Remaining: 0", "Ratelimit-Reset: 27", "Retry-After: 7")
@@ -63,9 +64,14 @@ func TestEachKeyHasItsOwnCountAndCannotBeDisguised(t *testing.T) {
 		{gateway.RequestKey{Header: "Team"}, from + "192.0.2.1", []string{"Team: \n" + from + "192.0.2.1"}, []string{from + "192.0.2.2", "Team: 192.0.2.1"}},
 		{gateway.RequestKey{Cookie: "s"}, "Cookie: s=1", []string{"Cookie: a=b; s=1"}, []string{"Cookie: s=2"}},
 	} {
-		for _, route := range []gateway.Route{limitedBy(hourly(1, c.by)), limitedBy(nil, gateway.Quota{Requests: 1, Per: time.Hour, By: c.by})} {
+		for _, route := range []gateway.Route{
+			limitedBy(hourly(1, c.by)),
+			limitedBy(nil, gateway.Quota{Requests: 1, Per: time.Hour, By: c.by}),
+		} {
 			inLab(t, func(l *lab) {
-				l.open(gateway.Config{TrustedProxies: []netip.Prefix{netip.PrefixFrom(l.net.Host("client").Addr(), 32)}}, gateway.Spec{Routes: []gateway.Route{route}})
+				l.open(gateway.Config{
+					TrustedProxies: []netip.Prefix{netip.PrefixFrom(l.net.Host("client").Addr(), 32)},
+				}, gateway.Spec{Routes: []gateway.Route{route}})
 				for _, headers := range append([]string{c.first}, c.other...) {
 					expect(l, headers, l.get("/", strings.Split(headers, "\n")...).verdict(), "ok")
 				}
@@ -80,14 +86,16 @@ func TestEachKeyHasItsOwnCountAndCannotBeDisguised(t *testing.T) {
 func TestClientCannotChooseAKeyThatIsNotItsToChoose(t *testing.T) {
 	inLab(t, func(l *lab) {
 		key := newTokenKey("k")
-		byClaim, byHost := limitedBy(hourly(1, gateway.RequestKey{Header: "X-Team"})), limitedBy(hourly(1, gateway.RequestKey{Header: "Host"}))
+		byClaim := limitedBy(hourly(1, gateway.RequestKey{Header: "X-Team"}))
+		byHost := limitedBy(hourly(1, gateway.RequestKey{Header: "Host"}))
 		byClaim.Name, byClaim.Matches, byClaim.Auth = "claim", under("/claim"), &gateway.Auth{JWT: key.staticJWT()}
 		byClaim.Auth.JWT.ClaimHeaders = map[string]string{"team": "X-Team"}
 		byHost.Name, byHost.Matches = "host", under("/host")
 		l.serve(limitedBy(hourly(1, gateway.RequestKey{Address: true})), byClaim, byHost)
 		for i, want := range []string{"ok", "429"} {
 			expect(l, "address", l.get("/", fmt.Sprint("X-Forwarded-For: 192.0.2.", i)).verdict(), want)
-			expect(l, "claim", l.get("/claim", key.bearer(tokenClaims{"team": "a"}), fmt.Sprint("X-Team: ", i)).verdict(), want)
+			expect(l, "claim", l.get("/claim", key.bearer(tokenClaims{"team": "a"}),
+				fmt.Sprint("X-Team: ", i)).verdict(), want)
 			expect(l, "host", l.get([]string{"http://shop.test/host", "http://SHOP.test.:80/host"}[i]).verdict(), want)
 		}
 	})
@@ -119,8 +127,10 @@ func TestLimitByAddressAlsoSlowsDownGuessing(t *testing.T) {
 
 func TestRefusedRequestDoesNotUseUpALongerQuota(t *testing.T) {
 	inLab(t, func(l *lab) {
-		route, consumers := limitedBy(nil, gateway.Quota{Requests: 4, Monthly: true}, gateway.Quota{Requests: 3, Per: time.Hour}), withKeys("ann")
-		route.Auth, consumers[0].Quotas = &gateway.Auth{APIKeyHeader: "Key"}, []gateway.Quota{{Requests: 2, Per: time.Minute}}
+		route := limitedBy(nil, gateway.Quota{Requests: 4, Monthly: true}, gateway.Quota{Requests: 3, Per: time.Hour})
+		consumers := withKeys("ann")
+		route.Auth = &gateway.Auth{APIKeyHeader: "Key"}
+		consumers[0].Quotas = []gateway.Quota{{Requests: 2, Per: time.Minute}}
 		l.open(gateway.Config{}, gateway.Spec{Consumers: consumers, Routes: []gateway.Route{route}})
 		l.listVerdicts(5, "/", "Key: wrong")
 		expect(l, "first minute", l.listVerdicts(4, "/", "Key: ann"), "ok ok 429 429")
@@ -133,7 +143,11 @@ func TestRefusedRequestDoesNotUseUpALongerQuota(t *testing.T) {
 
 func TestQuotaStartsAnewByTheCalendar(t *testing.T) {
 	const day = 24 * time.Hour
-	for end, quota := range map[string]gateway.Quota{"2000-02-11": {Per: day}, "2000-02-14": {Per: 7 * day}, "2000-03-01": {Monthly: true}} {
+	for end, quota := range map[string]gateway.Quota{
+		"2000-02-11": {Per: day},
+		"2000-02-14": {Per: 7 * day},
+		"2000-03-01": {Monthly: true},
+	} {
 		inLab(t, func(l *lab) {
 			time.Sleep(time.Until(time.Date(2000, 2, 10, 13, 0, 0, 0, time.UTC)))
 			quota.Requests = 2
@@ -153,7 +167,9 @@ func TestCountsOutlastChangesOfRoutes(t *testing.T) {
 			shared := []gateway.RateLimit{{Name: "shared", Requests: 2, Per: time.Hour}}
 			a, b := saying("a", under("/a")...), saying("b", under("/b")...)
 			a.RateLimits, b.RateLimits = shared, shared
-			return gateway.Spec{Routes: []gateway.Route{a, b, limitedBy(nil, gateway.Quota{Requests: quota, Per: time.Hour})}}
+			return gateway.Spec{
+				Routes: []gateway.Route{a, b, limitedBy(nil, gateway.Quota{Requests: quota, Per: time.Hour})},
+			}
 		}
 		l.open(gateway.Config{}, spec(2))
 		expect(l, "at first", l.get("/a").verdict()+" "+l.listVerdicts(2, "/"), "a ok ok")
@@ -168,7 +184,10 @@ func TestCountsOutlastChangesOfRoutes(t *testing.T) {
 
 func TestFloodOfKeysDoesNotFreeAHeavyUser(t *testing.T) {
 	by := gateway.RequestKey{Header: "User"}
-	for _, route := range []gateway.Route{limitedBy(hourly(2, by)), limitedBy(nil, gateway.Quota{Requests: 2, Per: time.Hour, By: by})} {
+	for _, route := range []gateway.Route{
+		limitedBy(hourly(2, by)),
+		limitedBy(nil, gateway.Quota{Requests: 2, Per: time.Hour, By: by}),
+	} {
 		inLab(t, func(l *lab) {
 			l.open(gateway.Config{Limits: gateway.Limits{LimitKeys: 20}}, gateway.Spec{Routes: []gateway.Route{route}})
 			expect(l, "at first", l.listVerdicts(2, "/", "User: heavy"), "ok ok")
@@ -220,7 +239,10 @@ func TestLimitsAreExactUnderConcurrencyAndSharedByACounter(t *testing.T) {
 			return count.(*atomic.Int64).Add(delta), nil
 		})
 		openWith := func(counter gateway.Counter, route gateway.Route) *gateway.Gateway {
-			g := must(gateway.Open(gateway.Config{Counter: counter, Routes: must(gateway.NewRoutes(gateway.Spec{Routes: []gateway.Route{route}}))}))
+			g := must(gateway.Open(gateway.Config{
+				Counter: counter,
+				Routes:  must(gateway.NewRoutes(gateway.Spec{Routes: []gateway.Route{route}})),
+			}))
 			l.Cleanup(func() { g.Close() })
 			return g
 		}
@@ -247,7 +269,9 @@ func TestCounterThatFailsRefusesUnlessTheQuotaFailsOpen(t *testing.T) {
 		inLab(t, func(l *lab) {
 			lenient := limitedBy(nil, gateway.Quota{Requests: 1, Monthly: true, FailOpen: true})
 			lenient.Name, lenient.Matches = "lenient", under("/lenient")
-			l.open(gateway.Config{Counter: counter}, gateway.Spec{Routes: []gateway.Route{lenient, limitedBy(nil, gateway.Quota{Requests: 1, Monthly: true})}})
+			l.open(gateway.Config{Counter: counter}, gateway.Spec{
+				Routes: []gateway.Route{lenient, limitedBy(nil, gateway.Quota{Requests: 1, Monthly: true})},
+			})
 			start := time.Now()
 			expect(l, "answers", l.get("/").verdict()+" "+l.listVerdicts(2, "/lenient"), "503 ok ok")
 			expect(l, "time", time.Since(start), 3*wait)
@@ -259,7 +283,9 @@ func TestCounterThatFailsRefusesUnlessTheQuotaFailsOpen(t *testing.T) {
 func TestExamplesCounterIsExactUnderContentionAndLeavesNoKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := raftstoretest.New(t, 3)
-		routes := must(gateway.NewRoutes(gateway.Spec{Routes: []gateway.Route{limitedBy(nil, gateway.Quota{Requests: 50, Per: time.Minute})}}))
+		routes := must(gateway.NewRoutes(gateway.Spec{
+			Routes: []gateway.Route{limitedBy(nil, gateway.Quota{Requests: 50, Per: time.Minute})},
+		}))
 		var gateways []*gateway.Gateway
 		for _, store := range cluster.Stores() {
 			g := must(gateway.Open(gateway.Config{Routes: routes, Counter: storeCounter{store}}))
@@ -282,7 +308,9 @@ func TestExamplesCounterIsExactUnderContentionAndLeavesNoKeys(t *testing.T) {
 
 func TestEqualLimitsWithoutANameCountApart(t *testing.T) {
 	inLab(t, func(l *lab) {
-		backends, rates, quotas := to(l.startNamed("web")...), hourly(1, gateway.RequestKey{}), []gateway.Quota{{Requests: 1, Monthly: true}}
+		backends := to(l.startNamed("web")...)
+		rates := hourly(1, gateway.RequestKey{})
+		quotas := []gateway.Quota{{Requests: 1, Monthly: true}}
 		l.serve(
 			gateway.Route{Name: "a", Matches: under("/a"), Backends: backends, RateLimits: rates},
 			gateway.Route{Name: "b", Matches: under("/b"), Backends: backends, RateLimits: rates},
@@ -301,7 +329,9 @@ func TestClientsBehindNAT64CountApart(t *testing.T) {
 		route.RateLimits = []gateway.RateLimit{{By: gateway.RequestKey{Address: true}, Requests: 1, Per: time.Hour}}
 		l.open(l.trustClientAsProxy(), gateway.Spec{Routes: []gateway.Route{route}})
 		got := ""
-		for _, client := range []string{"64:ff9b::192.0.2.1", "64:ff9b::192.0.2.2", "192.0.2.1", "64:ff9b:1::1", "64:ff9b:1::2"} {
+		for _, client := range []string{
+			"64:ff9b::192.0.2.1", "64:ff9b::192.0.2.2", "192.0.2.1", "64:ff9b:1::1", "64:ff9b:1::2",
+		} {
 			got += l.get("/", "X-Forwarded-For: "+client).verdict() + " "
 		}
 		expect(l, "verdicts", got, "in in 429 in in ")

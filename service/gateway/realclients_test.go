@@ -23,8 +23,8 @@ import (
 	"golang.org/x/net/websocket"
 )
 
-// clientProgram returns a function that runs a program in a directory of its own, and returns all that it prints. The test is skipped
-// without the program, except in CI.
+// clientProgram returns a function that runs a program in a directory of its own, and returns all that it prints. The
+// test is skipped without the program, except in CI.
 func clientProgram(t *testing.T, name string) func(input string, args ...string) string {
 	program, err := exec.LookPath(name)
 	switch {
@@ -52,7 +52,8 @@ func clientProgram(t *testing.T, name string) func(input string, args ...string)
 	}
 }
 
-// loopbackShop is a gateway on the system's sockets with the listeners "http", "https" and, for mutual.shop.test, "mutual".
+// loopbackShop is a gateway on the system's sockets with the listeners "http", "https" and, for mutual.shop.test,
+// "mutual".
 type loopbackShop struct {
 	*gateway.Gateway
 	authority    testAuthority
@@ -74,7 +75,8 @@ func openLoopbackShop(t *testing.T) *loopbackShop {
 			w.Header().Set("Sum", "42")
 		default:
 			n, _ := io.Copy(io.Discard, r.Body)
-			fmt.Fprintf(w, "%s got %d bytes, certificate %t;", r.Header.Get("X-Forwarded-Proto"), n, r.Header[gateway.HeaderClientCert] != nil)
+			fmt.Fprintf(w, "%s got %d bytes, certificate %t;",
+				r.Header.Get("X-Forwarded-Proto"), n, r.Header[gateway.HeaderClientCert] != nil)
 		}
 	}))
 	t.Cleanup(backend.Close)
@@ -104,11 +106,13 @@ func TestCurlAsClient(t *testing.T) {
 		{"--http2", "https://" + s.https, "2"},
 	} {
 		scheme, _, _ := strings.Cut(c.origin, ":")
-		got := curl(upload, "-sS", "--cacert", s.caFile, c.option, "--data-binary", "@-", "-w", "%{http_version}", c.origin)
+		got := curl(upload, "-sS", "--cacert", s.caFile, c.option, "--data-binary", "@-", "-w",
+			"%{http_version}", c.origin)
 		expect(t, c.option+" "+scheme, got, scheme+" got 300000 bytes, certificate false;"+c.want)
 	}
 	put := func(path string) string {
-		return curl(upload, "-sSi", "-T", "-", "-H", "Expect: 100-continue", "--expect100-timeout", "600", "http://"+s.plain+path)
+		return curl(upload, "-sSi", "-T", "-", "-H", "Expect: 100-continue",
+			"--expect100-timeout", "600", "http://"+s.plain+path)
 	}
 	accepted := put("/file")
 	expectSubstring(t, "Expect", accepted, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK")
@@ -119,11 +123,14 @@ func TestCurlAsClient(t *testing.T) {
 func TestNghttpAsClient(t *testing.T) {
 	nghttp, h2load, s := clientProgram(t, "nghttp"), clientProgram(t, "h2load"), openLoopbackShop(t)
 	frames := nghttp("", "-v", "--no-verify-peer", "https://"+s.https+"/hints")
-	for _, want := range []string{"SETTINGS_MAX_CONCURRENT_STREAMS(0x03):100", ":status: 103", ":status: 200", "sum: 42"} {
+	for _, want := range []string{
+		"SETTINGS_MAX_CONCURRENT_STREAMS(0x03):100", ":status: 103", ":status: 200", "sum: 42",
+	} {
 		expectSubstring(t, "frames", frames, want)
 	}
 	for _, args := range [][]string{{"https://" + s.https}, {"http://" + s.plain}, {"--h1", "http://" + s.plain}} {
-		expectSubstring(t, fmt.Sprint(args), h2load("", append(args, "-n200", "-c4", "-m8")...), "status codes: 200 2xx")
+		expectSubstring(t, fmt.Sprint(args), h2load("", append(args, "-n200", "-c4", "-m8")...),
+			"status codes: 200 2xx")
 	}
 }
 
@@ -131,16 +138,23 @@ func TestOpenSSLAsClient(t *testing.T) {
 	openssl, s := clientProgram(t, "openssl"), openLoopbackShop(t)
 	alice, file := s.authority.issueFor("alice"), filepath.Join(t.TempDir(), "alice.pem")
 	os.WriteFile(file, append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: alice.Certificate[0]}),
-		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: must(x509.MarshalPKCS8PrivateKey(alice.PrivateKey))})...), 0o600)
+		pem.EncodeToMemory(&pem.Block{
+			Type:  "PRIVATE KEY",
+			Bytes: must(x509.MarshalPKCS8PrivateKey(alice.PrivateKey)),
+		})...), 0o600)
 	ask := func(host string, args ...string) string {
 		return openssl("GET / HTTP/1.0\r\nHost: "+host+"\r\n\r\n", append([]string{
-			"s_client", "-quiet", "-connect", s.https, "-servername", host, "-CAfile", s.caFile, "-verify_hostname", host, "-verify_return_error",
+			"s_client", "-quiet", "-connect", s.https, "-servername", host, "-CAfile", s.caFile, "-verify_hostname",
+			host, "-verify_return_error",
 		}, args...)...)
 	}
 	for _, version := range []string{"-tls1_2", "-tls1_3"} {
-		expectSubstring(t, version, ask("shop.test", version, "-alpn", "http/1.1"), "https got 0 bytes, certificate false;")
-		expectSubstring(t, version+" with a certificate", ask("mutual.shop.test", version, "-cert", file), "certificate true;")
-		if got := ask("mutual.shop.test", version); strings.Contains(got, "HTTP/") || !strings.Contains(got, "failed: ") {
+		expectSubstring(t, version, ask("shop.test", version, "-alpn", "http/1.1"),
+			"https got 0 bytes, certificate false;")
+		expectSubstring(t, version+" with a certificate", ask("mutual.shop.test", version, "-cert", file),
+			"certificate true;")
+		got := ask("mutual.shop.test", version)
+		if strings.Contains(got, "HTTP/") || !strings.Contains(got, "failed: ") {
 			t.Errorf("%s without a certificate: %s", version, got)
 		}
 	}
@@ -157,7 +171,8 @@ func TestWebSocketClientOverTLS(t *testing.T) {
 	expect(t, "echo without route and socket", isEchoed(ws, strings.Repeat("x", 1<<20)), true)
 }
 
-// A browser sends the requests for all hosts that a certificate covers over one connection, if they have the same address.
+// A browser sends the requests for all hosts that a certificate covers over one connection, if they have the same
+// address.
 func TestChromiumSharesAConnectionAndRecoversFrom421(t *testing.T) {
 	chromium := clientProgram(t, "chromium")
 	server := newTestAuthority("ca").serverFor("*.shop.test")
@@ -165,7 +180,8 @@ func TestChromiumSharesAConnectionAndRecoversFrom421(t *testing.T) {
 	peers := map[string]string{}
 	g := openOnLoopback(t, gateway.Spec{
 		Listeners: []gateway.Listener{
-			{Name: "any", Addr: "127.0.0.1:0", Host: "*.shop.test", TLS: server}, {Name: "pay", Addr: "127.0.0.1:0", Host: "pay.shop.test", TLS: server},
+			{Name: "any", Addr: "127.0.0.1:0", Host: "*.shop.test", TLS: server},
+			{Name: "pay", Addr: "127.0.0.1:0", Host: "pay.shop.test", TLS: server},
 		},
 		Routes: []gateway.Route{{Name: "all", Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			host, port, _ := strings.Cut(r.Host, ".shop.test")
@@ -186,11 +202,21 @@ func TestChromiumSharesAConnectionAndRecoversFrom421(t *testing.T) {
 	})
 	key := sha256.Sum256(server.Certificates[0].Leaf.RawSubjectPublicKeyInfo)
 	args := []string{
-		"--headless", "--user-data-dir=profile", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
-		"--disable-component-update", "--disable-sync", "--disable-extensions", "--disable-dev-shm-usage", "--no-proxy-server",
+		"--headless",
+		"--user-data-dir=profile",
+		"--disable-gpu",
+		"--disable-quic",
+		"--no-first-run",
+		"--disable-background-networking",
+		"--disable-component-update",
+		"--disable-sync",
+		"--disable-extensions",
+		"--disable-dev-shm-usage",
+		"--no-proxy-server",
 		"--host-resolver-rules=MAP *.shop.test 127.0.0.1, MAP * ~NOTFOUND",
 		"--ignore-certificate-errors-spki-list=" + base64.StdEncoding.EncodeToString(key[:]),
-		"--dump-dom", fmt.Sprintf("https://www.shop.test:%d/", g.Addr().Port()),
+		"--dump-dom",
+		fmt.Sprintf("https://www.shop.test:%d/", g.Addr().Port()),
 	}
 	if os.Geteuid() == 0 { // it refuses to start otherwise
 		args = append(args, "--no-sandbox")

@@ -25,11 +25,13 @@ func (r *refusal) withCause(err error) *refusal {
 const statusClientGone = 499
 
 var (
-	errNotAPath         = &refusal{http.StatusBadRequest, "the target is not a path"}
-	errBadMethod        = &refusal{http.StatusBadRequest, "the method is not a token"}
-	errBadHost          = &refusal{http.StatusBadRequest, "the host is invalid or ambiguous"}
-	errDotSegment       = &refusal{http.StatusBadRequest, "the path has a dot segment or NUL"}
-	errAmbiguousPath    = &refusal{http.StatusBadRequest, "the path leads to different routes, depending on how it is read"}
+	errNotAPath      = &refusal{http.StatusBadRequest, "the target is not a path"}
+	errBadMethod     = &refusal{http.StatusBadRequest, "the method is not a token"}
+	errBadHost       = &refusal{http.StatusBadRequest, "the host is invalid or ambiguous"}
+	errDotSegment    = &refusal{http.StatusBadRequest, "the path has a dot segment or NUL"}
+	errAmbiguousPath = &refusal{
+		http.StatusBadRequest, "the path leads to different routes, depending on how it is read",
+	}
 	errBadUpload        = &refusal{http.StatusBadRequest, "reading the request's body"}
 	errNoListener       = &refusal{http.StatusNotFound, "no listener for the host"}
 	errNoRoute          = &refusal{http.StatusNotFound, "no route"}
@@ -44,15 +46,17 @@ var (
 	errBadResponse      = &refusal{http.StatusBadGateway, "invalid response"}
 	errResponseTooLarge = &refusal{http.StatusBadGateway, "the response exceeds MaxResponseBody"}
 	errNoService        = &refusal{http.StatusServiceUnavailable, "the gateway has not been given the service"}
-	errNoPort           = &refusal{http.StatusServiceUnavailable, "the service has no such port, or several and the backend names none"}
-	errNoEndpoint       = &refusal{http.StatusServiceUnavailable, "no usable endpoint"}
-	errEndpointsFull    = &refusal{http.StatusServiceUnavailable, "all endpoints are at MaxInFlight"}
-	errOverloaded       = &refusal{http.StatusServiceUnavailable, "Limits.Requests is reached"}
-	errUnreachable      = &refusal{http.StatusServiceUnavailable, "the connection to the endpoint failed"}
-	errShuttingDown     = &refusal{http.StatusServiceUnavailable, "the gateway is closing"}
-	errRequestTimeout   = &refusal{http.StatusGatewayTimeout, "Timeouts.Request has passed"}
-	errBackendTimeout   = &refusal{http.StatusGatewayTimeout, "Timeouts.Backend has passed"}
-	errIdle             = &refusal{http.StatusGatewayTimeout, "no progress within the idle timeout"}
+	errNoPort           = &refusal{
+		http.StatusServiceUnavailable, "the service has no such port, or several and the backend names none",
+	}
+	errNoEndpoint     = &refusal{http.StatusServiceUnavailable, "no usable endpoint"}
+	errEndpointsFull  = &refusal{http.StatusServiceUnavailable, "all endpoints are at MaxInFlight"}
+	errOverloaded     = &refusal{http.StatusServiceUnavailable, "Limits.Requests is reached"}
+	errUnreachable    = &refusal{http.StatusServiceUnavailable, "the connection to the endpoint failed"}
+	errShuttingDown   = &refusal{http.StatusServiceUnavailable, "the gateway is closing"}
+	errRequestTimeout = &refusal{http.StatusGatewayTimeout, "Timeouts.Request has passed"}
+	errBackendTimeout = &refusal{http.StatusGatewayTimeout, "Timeouts.Backend has passed"}
+	errIdle           = &refusal{http.StatusGatewayTimeout, "no progress within the idle timeout"}
 )
 
 // refusalOfContext returns why the context of a request has ended.
@@ -69,7 +73,9 @@ func (x *exchange) sendRefusal(r *refusal) {
 	if x.isGRPC {
 		h, text := x.out.Header(), http.StatusText(r.status)
 		contentType := firstValue(x.request.Header, "Content-Type")
-		h["Content-Type"], h["Grpc-Status"], h["Grpc-Message"] = []string{contentType}, []string{grpcCodeOf(r.status)}, []string{text}
+		h["Content-Type"] = []string{contentType}
+		h["Grpc-Status"] = []string{grpcCodeOf(r.status)}
+		h["Grpc-Message"] = []string{text}
 		x.out.WriteHeader(http.StatusOK)
 		return
 	}
@@ -78,7 +84,8 @@ func (x *exchange) sendRefusal(r *refusal) {
 
 func (x *exchange) sendStatusText(status int) {
 	h, text := x.out.Header(), http.StatusText(status)
-	h["Content-Type"], h["Content-Length"] = []string{"text/plain; charset=utf-8"}, []string{strconv.Itoa(len(text) + 1)}
+	h["Content-Type"] = []string{"text/plain; charset=utf-8"}
+	h["Content-Length"] = []string{strconv.Itoa(len(text) + 1)}
 	x.out.WriteHeader(status)
 	io.WriteString(x.out, text+"\n") //nolint:errcheck // the client has gone
 }

@@ -38,9 +38,9 @@ func waitsDuring(work func()) (waits []time.Duration) {
 	return waits
 }
 
-// BenchmarkWaitDuringReload says how long a request waits for the only core while 100,000 routes, all in use, are compiled and set.
-// It counts processor time, so the load of the machine hardly matters, and leaves the garbage collector out, except where
-// a collection begins with the reload.
+// BenchmarkWaitDuringReload says how long a request waits for the only core while 100,000 routes, all in use, are
+// compiled and set. It counts processor time, so the load of the machine hardly matters, and leaves the garbage
+// collector out, except where a collection begins with the reload.
 func BenchmarkWaitDuringReload(b *testing.B) {
 	for _, c := range []struct {
 		name     string

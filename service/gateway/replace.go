@@ -7,25 +7,31 @@ import (
 	"strings"
 )
 
-// Replace returns what [NewRoutes] would make of the Spec of rs, after the routes with the names in removed have been deleted from
-// Spec.Routes and added has been appended. So a new route loses ties to those that stay; to give it another place, remove and add the
-// routes of its hosts too. rs is not changed. The error joins a [*clusterparts.FieldError] for each name that no HTTP route has, and
-// for each invalid field.
+// Replace returns what [NewRoutes] would make of the Spec of rs, after the routes with the names in removed have been
+// deleted from Spec.Routes and added has been appended. So a new route loses ties to those that stay; to give it
+// another place, remove and add the routes of its hosts too. rs is not changed. The error joins a
+// [*clusterparts.FieldError] for each name that no HTTP route has, and for each invalid field.
 //
-// A route that one call removes and adds again may guard its requests. So it is refused if it ties with a route that stays: if they
-// have the same host, path and precedence, as all expressions of a host may, whether or not a request can match both. Nothing else
-// is checked for a lost place: among the added routes, their order decides.
+// A route that one call removes and adds again may guard its requests. So it is refused if it ties with a route that
+// stays: if they have the same host, path and precedence, as all expressions of a host may, whether or not a request
+// can match both. Nothing else is checked for a lost place: among the added routes, their order decides.
 //
-// It compiles only added, and orders only the routes that have a host pattern in common with what comes or goes. Beyond that it
-// copies a few words for each backend and for each route that has been replaced since NewRoutes, and looks at each route if a new
-// limit or quota has a name. Until the next NewRoutes, what that has compiled stays in memory, and so do the fetched key sets of removed
-// routes; their Auth.APIKeyQuery stays out of the access log. So call it again when a large part has been replaced.
+// It compiles only added, and orders only the routes that have a host pattern in common with what comes or goes. Beyond
+// that it copies a few words for each backend and for each route that has been replaced since NewRoutes, and looks at
+// each route if a new limit or quota has a name. Until the next NewRoutes, what that has compiled stays in memory, and
+// so do the fetched key sets of removed routes; their Auth.APIKeyQuery stays out of the access log. So call it again
+// when a large part has been replaced.
 func (rs *Routes) Replace(removed []string, added []Route) (*Routes, error) {
 	next, c := new(*rs), newCompiler("gateway.Routes", len(added))
 	defer c.stopPacing()
 	next.edits, next.upstreams = rs.cloneEdits(), slices.Clone(rs.upstreams)
 	r := replacement{
-		compiler: c, old: rs, next: next, isGone: map[int32]bool{}, places: map[int32]int{}, byHost: map[string]map[*listener][]matcher{},
+		compiler: c,
+		old:      rs,
+		next:     next,
+		isGone:   map[int32]bool{},
+		places:   map[int32]int{},
+		byHost:   map[string]map[*listener][]matcher{},
 	}
 	for i, name := range removed {
 		if index, exists := rs.findRoute(name, -1); !exists || rs.routeAt(index).isStream {
@@ -46,7 +52,8 @@ func (rs *Routes) Replace(removed []string, added []Route) (*Routes, error) {
 	return next, nil
 }
 
-// routeEdits is how a Routes differs from the one that NewRoutes has made. Routes and upstreams keep their indexes, and leave gaps.
+// routeEdits is how a Routes differs from the one that NewRoutes has made. Routes and upstreams keep their indexes, and
+// leave gaps.
 type routeEdits struct {
 	routes  map[int32]*addedRoute // by index; nil: it is free
 	byName  map[string]int32
@@ -67,13 +74,22 @@ type addedRoute struct {
 func (rs *Routes) cloneEdits() *routeEdits {
 	if e := rs.edits; e != nil {
 		return &routeEdits{
-			routes: maps.Clone(e.routes), byName: maps.Clone(e.byName), free: slices.Clone(e.free), indexes: e.indexes,
-			tables: maps.Clone(e.tables), firstUpstreams: e.firstUpstreams, laterUpstreams: maps.Clone(e.laterUpstreams),
+			routes:         maps.Clone(e.routes),
+			byName:         maps.Clone(e.byName),
+			free:           slices.Clone(e.free),
+			indexes:        e.indexes,
+			tables:         maps.Clone(e.tables),
+			firstUpstreams: e.firstUpstreams,
+			laterUpstreams: maps.Clone(e.laterUpstreams),
 		}
 	}
 	e := &routeEdits{
-		routes: map[int32]*addedRoute{}, byName: map[string]int32{}, indexes: rs.countIndexes(), tables: map[*listener]*routeTable{},
-		firstUpstreams: make(map[upstreamKey]int32, len(rs.upstreams)), laterUpstreams: map[upstreamKey]int32{},
+		routes:         map[int32]*addedRoute{},
+		byName:         map[string]int32{},
+		indexes:        rs.countIndexes(),
+		tables:         map[*listener]*routeTable{},
+		firstUpstreams: make(map[upstreamKey]int32, len(rs.upstreams)),
+		laterUpstreams: map[upstreamKey]int32{},
 	}
 	for i, u := range rs.upstreams {
 		e.firstUpstreams[u.upstreamKey] = int32(i)
@@ -157,14 +173,16 @@ func (r *replacement) noteMatchers(route *addedRoute, i int32, listeners []strin
 				continue
 			}
 			for j, end := r.matchersOf(i); j < end; j++ {
-				r.byHost[host][l] = append(r.byHost[host][l], matcher{route.route, r.routes.matchers.at(int(j)).selector})
+				r.byHost[host][l] = append(r.byHost[host][l], matcher{
+					route.route, r.routes.matchers.at(int(j)).selector,
+				})
 			}
 		}
 	}
 }
 
-// recallNamedLimits lets the compiler compare the new limits with those that stay. Nothing indexes them, so it goes through all
-// routes, but only if a new limit has a name.
+// recallNamedLimits lets the compiler compare the new limits with those that stay. Nothing indexes them, so it goes
+// through all routes, but only if a new limit has a name.
 func (r *replacement) recallNamedLimits(added []Route) {
 	isWanted := map[string]bool{}
 	for i := range added {
@@ -296,7 +314,8 @@ func (r *replacement) refuseLostPlaces(sorted []matcher) {
 			continue
 		}
 		if _, existed := r.old.findRoute(m.name, -1); existed {
-			r.Addf(element("added", place), "ties with route %q; remove and add that one too, in the right order", winner.name)
+			r.Addf(element("added", place), "ties with route %q; remove and add that one too, in the right order",
+				winner.name)
 			return
 		}
 	}
@@ -307,7 +326,8 @@ func compareWithoutIndex(a, b matcher) int {
 	return cmp.Or(strings.Compare(a.path, b.path), comparePrecedence(a, b))
 }
 
-// buildHostTable sorts all, and returns a table with one host. Of matchers that tie, the earlier wins: their indexes tell no order.
+// buildHostTable sorts all, and returns a table with one host. Of matchers that tie, the earlier wins: their indexes
+// tell no order.
 func (c *compiler) buildHostTable(host string, all []matcher) *routeTable {
 	slices.SortStableFunc(all, func(a, b matcher) int {
 		c.stepAndMaybePause()

@@ -30,12 +30,17 @@ func randomRoute(random *rand.Rand) gateway.Route {
 		r.Hosts = append(r.Hosts, pickOne(random, "a.x", "A.x", "b.x", "*.x", "c.b.x", "*.b.x"))
 	}
 	for range random.IntN(3) {
-		r.Matches = append(r.Matches, pickOne(random, gateway.Match{Prefix: "/p"}, gateway.Match{Prefix: "/p/"}, gateway.Match{Path: "/p"},
-			gateway.Match{Prefix: "/p/q"}, gateway.Match{Regexp: "/.*q"}, gateway.Match{Prefix: "/p", Method: "GET"}, gateway.Match{Start: "/p"},
+		r.Matches = append(r.Matches, pickOne(random, gateway.Match{Prefix: "/p"}, gateway.Match{Prefix: "/p/"},
+			gateway.Match{Path: "/p"},
+			gateway.Match{Prefix: "/p/q"}, gateway.Match{Regexp: "/.*q"}, gateway.Match{Prefix: "/p", Method: "GET"},
+			gateway.Match{Start: "/p"},
 			gateway.Match{Pattern: "^/p"}, gateway.Match{Pattern: "^/"}))
 	}
 	for range 1 + random.IntN(2) {
-		r.Backends = append(r.Backends, gateway.Backend{Addrs: []string{fmt.Sprint("b:", 1+random.IntN(20))}, Weight: random.IntN(2)})
+		r.Backends = append(r.Backends, gateway.Backend{
+			Addrs:  []string{fmt.Sprint("b:", 1+random.IntN(20))},
+			Weight: random.IntN(2),
+		})
 	}
 	other := gateway.Backend{Addrs: []string{fmt.Sprint("b:", 1+random.IntN(30))}}
 	switch random.IntN(10) {
@@ -67,7 +72,8 @@ func describeGateway(g *gateway.Gateway, bearer string) string {
 			e := g.Explain(r)
 			slices.SortFunc(e.Others, func(a, b gateway.Mismatch) int { return strings.Compare(a.Route, b.Route) })
 			route, _ := g.Routes().Match("two", r)
-			lines = append(lines, fmt.Sprintf("%s %v %s", r.URL, []any{e.Route, e.Backends, e.Checks, e.Reason, e.Others}, route))
+			lines = append(lines, fmt.Sprintf("%s %v %s",
+				r.URL, []any{e.Route, e.Backends, e.Checks, e.Reason, e.Others}, route))
 			if e.Route != "" && len(e.Backends) == 0 && path == "/p" {
 				lines = append(lines, answerTo(g, r, "None: none"), answerTo(g, r, "Key: bob"), answerTo(g, r, bearer))
 			}
@@ -89,8 +95,13 @@ func TestReplaceEqualsNewRoutes(t *testing.T) {
 		inLab(t, func(l *lab) {
 			random, bearer := rand.New(rand.NewPCG(seed, 0)), sharedKey.bearer(nil)
 			spec := gateway.Spec{
-				Listeners: []gateway.Listener{{Name: "one"}, {Name: "two", Host: "two"}, {Name: "tcp", Addr: ":1", Protocol: gateway.TCP}},
-				Streams:   []gateway.StreamRoute{{Name: "stream", Backends: to("b:1")}}, // HTTP routes with this backend come and go
+				Listeners: []gateway.Listener{
+					{Name: "one"},
+					{Name: "two", Host: "two"},
+					{Name: "tcp", Addr: ":1", Protocol: gateway.TCP},
+				},
+				// HTTP routes with this backend come and go.
+				Streams:   []gateway.StreamRoute{{Name: "stream", Backends: to("b:1")}},
 				Consumers: withKeys("ann", "bob"),
 			}
 			for range random.IntN(20) {
@@ -99,7 +110,10 @@ func TestReplaceEqualsNewRoutes(t *testing.T) {
 					spec.Routes = spec.Routes[:len(spec.Routes)-1]
 				}
 			}
-			edited := must(gateway.Open(gateway.Config{Network: l.net.Host("edited"), Routes: must(gateway.NewRoutes(spec))}))
+			edited := must(gateway.Open(gateway.Config{
+				Network: l.net.Host("edited"),
+				Routes:  must(gateway.NewRoutes(spec)),
+			}))
 			whole := must(gateway.Open(gateway.Config{Network: l.net.Host("whole")}))
 			defer edited.Close()
 			defer whole.Close()
@@ -118,12 +132,15 @@ func TestReplaceEqualsNewRoutes(t *testing.T) {
 				before := describeGateway(edited, bearer)
 				got, err := edited.Routes().Replace(removed, added)
 				want, wantErr := gateway.NewRoutes(next)
-				isBack := slices.ContainsFunc(added, func(r gateway.Route) bool { return slices.Contains(removed, r.Name) })
+				isBack := slices.ContainsFunc(added, func(r gateway.Route) bool {
+					return slices.Contains(removed, r.Name)
+				})
 				if isBack && strings.Contains(fmt.Sprint(err), "ties with route") {
 					wantErr = err
 				}
 				if (err == nil) != (wantErr == nil) || describeGateway(edited, bearer) != before {
-					l.Fatalf("seed %d, step %d: error %v, want %v; or the old routes have changed", seed, step, err, wantErr)
+					l.Fatalf("seed %d, step %d: error %v, want %v; or the old routes have changed",
+						seed, step, err, wantErr)
 				}
 				if err != nil {
 					continue
@@ -146,8 +163,12 @@ func isValid(spec gateway.Spec) bool {
 
 func TestReplaceNamesItsFaults(t *testing.T) {
 	spec := tenantsSpec(1)
-	spec.Listeners, spec.Streams = []gateway.Listener{{}, {Addr: ":1", Protocol: gateway.TCP}}, []gateway.StreamRoute{{Name: "stream"}}
-	_, err := must(gateway.NewRoutes(spec)).Replace([]string{"nothing", "stream"}, []gateway.Route{spec.Routes[0], {Name: "x", Hosts: []string{"/"}}})
+	spec.Listeners = []gateway.Listener{{}, {Addr: ":1", Protocol: gateway.TCP}}
+	spec.Streams = []gateway.StreamRoute{{Name: "stream"}}
+	_, err := must(gateway.NewRoutes(spec)).Replace([]string{"nothing", "stream"}, []gateway.Route{
+		spec.Routes[0],
+		{Name: "x", Hosts: []string{"/"}},
+	})
 	for _, path := range []string{"removed[0]", "removed[1]", "added[0].Name", "added[1].Hosts[0]"} {
 		expectSubstring(t, "error", fmt.Sprint(err), path)
 	}
@@ -167,10 +188,14 @@ func TestReplaceTakesNoRouteOffItsRequests(t *testing.T) {
 }
 
 func TestFirstPatternOfARouteWins(t *testing.T) {
-	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.URL.Path) }))
+	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, r.URL.Path)
+	}))
 	defer backend.Close()
 	all := []gateway.Route{{
-		Name: "r", Matches: []gateway.Match{{Pattern: "^/a/(.*)"}, {Pattern: "^/(.*)"}}, Rewrite: &gateway.Rewrite{Target: "/$1"},
+		Name:     "r",
+		Matches:  []gateway.Match{{Pattern: "^/a/(.*)"}, {Pattern: "^/(.*)"}},
+		Rewrite:  &gateway.Rewrite{Target: "/$1"},
 		Backends: []gateway.Backend{{Addrs: []string{backend.Listener.Addr().String()}}},
 	}}
 	routes := must(gateway.NewRoutes(gateway.Spec{Routes: all}))
@@ -198,7 +223,8 @@ func TestReplaceKeepsStatisticsAndCopiesLittle(t *testing.T) {
 		t.Errorf("one change allocates %d bytes for each route", perRoute)
 	}
 	stats := g.Stats().Routes
-	expect(t, "requests", fmt.Sprint(len(stats), stats[spec.Routes[1].Name].Requests, stats[spec.Routes[2].Name].Requests), "2 1 1")
+	expect(t, "requests", fmt.Sprint(len(stats), stats[spec.Routes[1].Name].Requests,
+		stats[spec.Routes[2].Name].Requests), "2 1 1")
 	r := newIncoming("GET", "http://tenant-0.example.com/api/v1/resource-1")
 	expect(t, "allocations of a match", testing.AllocsPerRun(10, func() { g.Routes().Match("", r) }), 0)
 }

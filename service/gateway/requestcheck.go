@@ -6,8 +6,9 @@ import (
 	"strings"
 )
 
-// checkRequestLine refuses what net/http lets through and a backend could read in another way than the routes do. Its HTTP/2 server
-// takes any text for a method or an authority, and keeps a Host header beside the latter, which is removed here.
+// checkRequestLine refuses what net/http lets through and a backend could read in another way than the routes do. Its
+// HTTP/2 server takes any text for a method or an authority, and keeps a Host header beside the latter, which is
+// removed here.
 func checkRequestLine(r *http.Request, path string) *refusal {
 	for _, host := range r.Header["Host"] {
 		if !strings.EqualFold(host, r.Host) {

@@ -78,7 +78,8 @@ func (w *responseWriter) WriteHeader(status int) {
 func (w *responseWriter) Write(p []byte) (int, error) {
 	w.WriteHeader(http.StatusOK)
 	x := w.exchange
-	if x.route != nil && w.refusedWith == 0 && x.route.maxResponseBody > 0 && w.written+int64(len(p)) > x.route.maxResponseBody {
+	if x.route != nil && w.refusedWith == 0 && x.route.maxResponseBody > 0 &&
+		w.written+int64(len(p)) > x.route.maxResponseBody {
 		w.refused = errResponseTooLarge
 		return 0, w.refused
 	}
@@ -116,8 +117,8 @@ func (w *responseWriter) loggedStatus() int {
 	return w.status
 }
 
-// handlerWriter is what a Handler of the application gets. It has these methods whatever encodes the response, since many handlers
-// assert them instead of using http.ResponseController.
+// handlerWriter is what a Handler of the application gets. It has these methods whatever encodes the response, since
+// many handlers assert them instead of using http.ResponseController.
 type handlerWriter struct{ http.ResponseWriter }
 
 func (w handlerWriter) Flush()                      { flushResponse(w.ResponseWriter) }

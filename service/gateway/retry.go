@@ -14,17 +14,19 @@ import (
 
 // Retry says when a request is sent again.
 //
-// With or without it, a request that certainly did not reach an endpoint goes to the next one. Without it, an idempotent request
-// (GET, HEAD, OPTIONS, TRACE, PUT, DELETE) also does so when its connection breaks or Timeouts.Backend passes, once for each
-// endpoint. Without Timeouts.Backend, the first endpoint that stays silent for the idle timeout is given up in the same way.
-// A request is never sent again once its response has begun for the client, or when its body exceeds Limits.ReplayBytes.
+// With or without it, a request that certainly did not reach an endpoint goes to the next one. Without it, an
+// idempotent request (GET, HEAD, OPTIONS, TRACE, PUT, DELETE) also does so when its connection breaks or
+// Timeouts.Backend passes, once for each endpoint. Without Timeouts.Backend, the first endpoint that stays silent for
+// the idle timeout is given up in the same way. A request is never sent again once its response has begun for the
+// client, or when its body exceeds Limits.ReplayBytes.
 type Retry struct {
-	// Attempts is the number of tries after the first: for broken connections, timeouts, Statuses and Hedge. Each prefers an
-	// endpoint not yet tried. The last answer is passed on. Default 2; -1: none.
+	// Attempts is the number of tries after the first: for broken connections, timeouts, Statuses and Hedge. Each
+	// prefers an endpoint not yet tried. The last answer is passed on. Default 2; -1: none.
 	Attempts int
 
-	Statuses []int         // of answers that count as failures, 400 to 599
-	Backoff  time.Duration // the least wait before a retry; it doubles each time, with up to half more at random; default: none
+	Statuses []int // of answers that count as failures, 400 to 599
+	// The least wait before a retry; it doubles each time, with up to half more at random; default: none.
+	Backoff time.Duration
 
 	// NonIdempotent also repeats POST and PATCH, and so gRPC calls, although the backend may then apply them twice.
 	NonIdempotent bool
@@ -32,8 +34,8 @@ type Retry struct {
 	// Hedge sends another try whenever this time passes without an answer, and takes the first. Default: never.
 	Hedge time.Duration
 
-	// Budget limits the retries to a backend to this share of its requests, 0 to 1, beyond a reserve of 100 that refills by 10 a
-	// second. It keeps retries from multiplying an overload. Default 0.2.
+	// Budget limits the retries to a backend to this share of its requests, 0 to 1, beyond a reserve of 100 that
+	// refills by 10 a second. It keeps retries from multiplying an overload. Default 0.2.
 	Budget float64
 }
 
@@ -43,7 +45,8 @@ func (c *compiler) compileRetry(spec *Retry) *Retry {
 	}
 	defer c.prefixFaults(len(c.Faults), "Retry", noIndex)
 	r := *spec
-	r.Attempts, r.Statuses, r.Budget = cmp.Or(r.Attempts, 2), slices.Clone(r.Statuses), c.checkShare("Budget", cmp.Or(r.Budget, 0.2))
+	r.Attempts, r.Statuses, r.Budget =
+		cmp.Or(r.Attempts, 2), slices.Clone(r.Statuses), c.checkShare("Budget", cmp.Or(r.Budget, 0.2))
 	if r.Attempts < -1 {
 		c.Add("Attempts", "must be at least -1")
 	}
@@ -144,7 +147,8 @@ func (c *call) sendWithRetries(ctx context.Context) (*answer, *refusal) {
 		if result.answer != nil {
 			result.answer.Close()
 		}
-		if result.delivery.mayBeApplied() && c.retry != nil && c.retry.Backoff > 0 && !retry.Sleep(ctx, c.backoffTime()) {
+		if result.delivery.mayBeApplied() && c.retry != nil && c.retry.Backoff > 0 &&
+			!retry.Sleep(ctx, c.backoffTime()) {
 			e.release()
 			return nil, refusalOfContext(ctx)
 		}
@@ -175,7 +179,8 @@ func (c *call) backoffTime() time.Duration {
 	return wait + rand.N(wait/2+1)
 }
 
-// maxDeclines is high enough for a burst to a backend with few streams, whose limit each new connection first has to learn.
+// maxDeclines is high enough for a burst to a backend with few streams, whose limit each new connection first has to
+// learn.
 const maxDeclines = 10
 
 // acquireRetryEndpoint returns where to send the request after a failure, or nil if it must not be sent again.
@@ -217,7 +222,8 @@ func (c *call) acquireWithinBudget() *endpoint {
 	return e
 }
 
-// raceTries tries first, and a further endpoint each time that Retry.Hedge passes. It returns the first success, or the last failure.
+// raceTries tries first, and a further endpoint each time that Retry.Hedge passes. It returns the first success, or the
+// last failure.
 func (c *call) raceTries(ctx context.Context, first *endpoint) (result tryResult) {
 	results := make(chan tryResult)
 	won, declareWinner := context.WithCancel(context.Background())

@@ -89,7 +89,8 @@ func TestEveryTryCountsAndTheLastAnswerIsPassedOn(t *testing.T) {
 				w.WriteHeader(http.StatusTeapot)
 			}
 		})
-		l.serve(route(gateway.Route{Retry: &gateway.Retry{Attempts: 3, Statuses: []int{500}, Backoff: time.Second}}, addr))
+		l.serve(route(gateway.Route{Retry: &gateway.Retry{Attempts: 3, Statuses: []int{500}, Backoff: time.Second}},
+			addr))
 		start := time.Now()
 		expect(l, "answer", l.get("/busy").text, "try 4\n")
 		if took := time.Since(start); took < 7*time.Second || took > 11*time.Second {
@@ -107,10 +108,14 @@ func TestEveryTryCountsAndTheLastAnswerIsPassedOn(t *testing.T) {
 func TestBudgetKeepsRetriesFromMultiplyingAnOverload(t *testing.T) {
 	inLab(t, func(l *lab) {
 		var tries atomic.Int64
-		l.serve(gateway.Route{Name: "all", Retry: &gateway.Retry{Statuses: []int{503}}, Backends: to(l.startBackend("a", func(w http.ResponseWriter, _ *http.Request) {
-			tries.Add(1)
-			w.WriteHeader(http.StatusServiceUnavailable)
-		}))})
+		l.serve(gateway.Route{
+			Name:  "all",
+			Retry: &gateway.Retry{Statuses: []int{503}},
+			Backends: to(l.startBackend("a", func(w http.ResponseWriter, _ *http.Request) {
+				tries.Add(1)
+				w.WriteHeader(http.StatusServiceUnavailable)
+			})),
+		})
 		for range 300 {
 			l.get("/")
 		}
@@ -140,7 +145,8 @@ func TestHedgingTakesTheFirstAnswerAndEndsTheOthers(t *testing.T) {
 			time.Sleep(time.Second)
 			io.WriteString(w, " end")
 		}
-		l.serve(route(gateway.Route{Retry: &gateway.Retry{Hedge: time.Second}}, l.startBackend("a", slowFirst), l.startBackend("b", slowFirst)))
+		l.serve(route(gateway.Route{Retry: &gateway.Retry{Hedge: time.Second}}, l.startBackend("a", slowFirst),
+			l.startBackend("b", slowFirst)))
 		start := time.Now()
 		expect(l, "answer", l.send("PUT", "/", "body").text, "body end")
 		l.expectElapsed("the answer", start, 2*time.Second)

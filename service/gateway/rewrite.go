@@ -17,8 +17,8 @@ type Rewrite struct {
 	// Prefix replaces the prefix that matched; "/" removes it. All of the route's Matches must be by Prefix.
 	Prefix string
 
-	// Target replaces both path and query, instead of Path and Prefix: "/v2/$1$is_args$args". It gets a "/" before it if it has
-	// none. A request for which the path would have a dot segment gets 400.
+	// Target replaces both path and query, instead of Path and Prefix: "/v2/$1$is_args$args". It gets a "/" before it
+	// if it has none. A request for which the path would have a dot segment gets 400.
 	Target Template
 
 	Headers *TemplateHeaders // set after all other changes of headers
@@ -59,13 +59,20 @@ type redirect struct {
 }
 
 func (c *compiler) compileChanges(request, response *HeaderChanges, spec *Rewrite, matches []Match) changes {
-	all := changes{request: c.compileHeaderChanges("RequestHeaders", request), response: c.compileHeaderChanges("ResponseHeaders", response)}
+	all := changes{
+		request:  c.compileHeaderChanges("RequestHeaders", request),
+		response: c.compileHeaderChanges("ResponseHeaders", response),
+	}
 	if spec != nil {
 		defer c.prefixFaults(len(c.Faults), "Rewrite", noIndex)
 		if spec.Host != "" && !isAuthority(spec.Host) {
 			c.Add("Host", `must be "host" or "host:port"`)
 		}
-		all.rewrite = &rewrite{host: spec.Host, pathChange: c.compilePathChange(spec.Path, spec.Prefix, matches), target: spec.Target}
+		all.rewrite = &rewrite{
+			host:       spec.Host,
+			pathChange: c.compilePathChange(spec.Path, spec.Prefix, matches),
+			target:     spec.Target,
+		}
 		c.checkURLTemplate("Target", spec.Target)
 		if spec.Target != "" && spec.Path+spec.Prefix != "" {
 			c.Add("Target", "cannot be combined with Path or Prefix")

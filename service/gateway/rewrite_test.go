@@ -16,9 +16,16 @@ func TestPrefixIsReplacedAndTheRestStaysAsItCame(t *testing.T) {
 		l.serve()
 		own := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.URL.RequestURI()) })
 		for _, c := range [][4]string{ // the prefix, its replacement, the request, and what becomes of it
-			{"/foo", "/xyz", "/foo/bar", "/xyz/bar"}, {"/foo", "/xyz/", "/foo/bar", "/xyz/bar"}, {"/foo/", "/xyz", "/foo/bar", "/xyz/bar"},
-			{"/foo", "/xyz", "/foo", "/xyz"}, {"/foo", "/xyz", "/foo/", "/xyz/"}, {"/foo", "/", "/foo/bar", "/bar"}, {"/foo", "/", "/foo/", "/"},
-			{"/foo", "/", "/foo?a=%2f", "/?a=%2f"}, {"/", "/xyz", "/bar", "/xyz/bar"}, {"/a/b", "/x y", "/%61/b/%7e//%2f", "/x%20y/%7e//%2f"},
+			{"/foo", "/xyz", "/foo/bar", "/xyz/bar"},
+			{"/foo", "/xyz/", "/foo/bar", "/xyz/bar"},
+			{"/foo/", "/xyz", "/foo/bar", "/xyz/bar"},
+			{"/foo", "/xyz", "/foo", "/xyz"},
+			{"/foo", "/xyz", "/foo/", "/xyz/"},
+			{"/foo", "/", "/foo/bar", "/bar"},
+			{"/foo", "/", "/foo/", "/"},
+			{"/foo", "/", "/foo?a=%2f", "/?a=%2f"},
+			{"/", "/xyz", "/bar", "/xyz/bar"},
+			{"/a/b", "/x y", "/%61/b/%7e//%2f", "/x%20y/%7e//%2f"},
 		} {
 			route := gateway.Route{Name: "r", Matches: []gateway.Match{{Prefix: "/some/other/one"}, {Prefix: c[0]}}}
 			proxied, handled, redirected := route, route, route
@@ -69,7 +76,8 @@ func TestRedirectTakesItsPortFromSchemeOrListener(t *testing.T) {
 		{gateway.Redirect{Scheme: "https"}, 80, "", "400 "},
 	} {
 		g := must(gateway.Open(gateway.Config{Routes: must(gateway.NewRoutes(gateway.Spec{
-			Listeners: []gateway.Listener{{PublicPort: c.listener}}, Routes: []gateway.Route{{Name: "r", Redirect: &c.redirect}},
+			Listeners: []gateway.Listener{{PublicPort: c.listener}},
+			Routes:    []gateway.Route{{Name: "r", Redirect: &c.redirect}},
 		}))}))
 		r, w := newIncoming("GET", "/p?q"), httptest.NewRecorder()
 		r.Host = c.host

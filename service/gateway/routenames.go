@@ -42,7 +42,8 @@ func (rs *Routes) isRouteAt(index int, name string) bool {
 	return r != nil && r.name == name
 }
 
-// indexRouteNames has a loop of its own, in which the table stays in the cache. The routes from firstStream on are streams.
+// indexRouteNames has a loop of its own, in which the table stays in the cache. The routes from firstStream on are
+// streams.
 func (c *compiler) indexRouteNames(firstStream int) {
 	rs, count := c.routes, c.routes.countRoutes()
 	rs.names = routeNames{make([]uint32, count+count/2+1), maskFor(count)}

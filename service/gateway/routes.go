@@ -75,7 +75,8 @@ func (rs *Routes) firstRouteAt(index int) *route {
 	return &rs.matchers.at(int(rs.firstMatchers[index])).route
 }
 
-// route is a compiled Route or StreamRoute, of which each of its matchers has a copy. It is small, because there may be very many.
+// route is a compiled Route or StreamRoute, of which each of its matchers has a copy. It is small, because there may be
+// very many.
 type route struct {
 	name     string
 	index    int32 // for Routes.routeAt
@@ -118,8 +119,8 @@ type policy struct {
 	proxyProtocol                   int
 }
 
-// NewRoutes checks spec as a whole and compiles it. The error joins a [*clusterparts.FieldError] for each invalid field. Afterwards spec
-// may be changed, except for the keys and chains inside certificates.
+// NewRoutes checks spec as a whole and compiles it. The error joins a [*clusterparts.FieldError] for each invalid
+// field. Afterwards spec may be changed, except for the keys and chains inside certificates.
 func NewRoutes(spec Spec) (*Routes, error) {
 	c := newCompiler("gateway.Spec", len(spec.Routes)+len(spec.Streams))
 	defer c.stopPacing()
@@ -145,8 +146,13 @@ func newCompiler(object string, routes int) *compiler {
 	c := &compiler{
 		FieldErrors: validation.FieldErrors{Object: object},
 		routes: &Routes{
-			keySets: map[keySetSource]bool{}, firstMatchers: list(),
-			hostPatterns: []string{""}, hostNumbers: list(), upstreamUses: list(), firstHosts: list(), firstUses: list(),
+			keySets:       map[keySetSource]bool{},
+			firstMatchers: list(),
+			hostPatterns:  []string{""},
+			hostNumbers:   list(),
+			upstreamUses:  list(),
+			firstHosts:    list(),
+			firstUses:     list(),
 		},
 		attached:      map[*listener][]int32{},
 		unattached:    [2][]int32{list()},
@@ -216,8 +222,8 @@ func (s *slab[T]) allocate(n int) []T {
 // noIndex is the index for prefixFaults of a field that is not a list.
 const noIndex = -1
 
-// prefixFaults puts "field[index]." before the paths of all faults but the first count. Deferring it costs nothing while there is
-// no fault, whereas passing paths down would format one for each field of each route.
+// prefixFaults puts "field[index]." before the paths of all faults but the first count. Deferring it costs nothing
+// while there is no fault, whereas passing paths down would format one for each field of each route.
 func (c *compiler) prefixFaults(count int, field string, index int) {
 	if len(c.Faults) == count {
 		return
@@ -293,26 +299,36 @@ func (c *compiler) compileRoute(field string, i int, spec *Route) {
 
 // canSharePolicy reports whether two routes certainly compile to the same policy.
 func (r *Route) canSharePolicy(o *Route) bool {
-	return r.RequestHeaders == o.RequestHeaders && r.ResponseHeaders == o.ResponseHeaders && r.Fault == o.Fault && r.CORS == o.CORS &&
-		r.Compression == o.Compression && r.Deprecation == o.Deprecation && r.GRPCWeb == o.GRPCWeb && r.Auth == o.Auth &&
-		r.Timeouts == o.Timeouts && r.Retry == o.Retry && r.Sticky == o.Sticky && r.MaxRequestBody == o.MaxRequestBody &&
-		r.MaxResponseBody == o.MaxResponseBody && slices.Equal(r.RateLimits, o.RateLimits) && slices.Equal(r.Quotas, o.Quotas) &&
-		r.Access == o.Access && r.Failover == o.Failover && r.BufferRequestBody == o.BufferRequestBody && r.ErrorPages == o.ErrorPages &&
+	return r.RequestHeaders == o.RequestHeaders && r.ResponseHeaders == o.ResponseHeaders && r.Fault == o.Fault &&
+		r.CORS == o.CORS &&
+		r.Compression == o.Compression && r.Deprecation == o.Deprecation && r.GRPCWeb == o.GRPCWeb &&
+		r.Auth == o.Auth &&
+		r.Timeouts == o.Timeouts && r.Retry == o.Retry && r.Sticky == o.Sticky &&
+		r.MaxRequestBody == o.MaxRequestBody &&
+		r.MaxResponseBody == o.MaxResponseBody && slices.Equal(r.RateLimits, o.RateLimits) &&
+		slices.Equal(r.Quotas, o.Quotas) &&
+		r.Access == o.Access && r.Failover == o.Failover && r.BufferRequestBody == o.BufferRequestBody &&
+		r.ErrorPages == o.ErrorPages &&
 		!r.needsOwnPolicy() && !o.needsOwnPolicy()
 }
 
 // needsOwnPolicy reports whether the policy depends on the route's name, matches or backends, or cannot be compared.
 func (r *Route) needsOwnPolicy() bool {
-	return r.Redirect != nil || r.Aggregate != nil || r.Handler != nil || r.Rewrite != nil || r.Mirrors != nil || r.Fallback != nil ||
+	return r.Redirect != nil || r.Aggregate != nil || r.Handler != nil || r.Rewrite != nil || r.Mirrors != nil ||
+		r.Fallback != nil ||
 		slices.ContainsFunc(r.RateLimits, func(l RateLimit) bool { return l.Name == "" }) ||
 		slices.ContainsFunc(r.Quotas, func(q Quota) bool { return q.Name == "" })
 }
 
 func (r *Route) hasPolicy() bool {
-	return r.Redirect != nil || r.Aggregate != nil || r.Handler != nil || r.RequestHeaders != nil || r.ResponseHeaders != nil ||
-		r.Rewrite != nil || r.Mirrors != nil || r.Fault != nil || r.CORS != nil || r.Compression != nil || r.Deprecation != nil ||
-		r.GRPCWeb || r.Failover || r.Auth != nil || r.RateLimits != nil || r.Quotas != nil || r.Timeouts != Timeouts{} || r.Retry != nil ||
-		r.Access != nil || r.Sticky != nil || r.MaxRequestBody != 0 || r.MaxResponseBody != 0 || r.BufferRequestBody != 0 ||
+	return r.Redirect != nil || r.Aggregate != nil || r.Handler != nil || r.RequestHeaders != nil ||
+		r.ResponseHeaders != nil ||
+		r.Rewrite != nil || r.Mirrors != nil || r.Fault != nil || r.CORS != nil || r.Compression != nil ||
+		r.Deprecation != nil ||
+		r.GRPCWeb || r.Failover || r.Auth != nil || r.RateLimits != nil || r.Quotas != nil ||
+		r.Timeouts != Timeouts{} || r.Retry != nil ||
+		r.Access != nil || r.Sticky != nil || r.MaxRequestBody != 0 || r.MaxResponseBody != 0 ||
+		r.BufferRequestBody != 0 ||
 		r.Fallback != nil || r.ErrorPages != nil
 }
 
@@ -342,16 +358,20 @@ func (c *compiler) compilePolicy(spec *Route) *policy {
 		retry:       c.compileRetry(spec.Retry),
 		sticky:      c.compileSticky(spec.Sticky),
 
-		maxRequestBody: spec.MaxRequestBody, maxResponseBody: spec.MaxResponseBody, bufferRequestBody: spec.BufferRequestBody,
+		maxRequestBody:    spec.MaxRequestBody,
+		maxResponseBody:   spec.MaxResponseBody,
+		bufferRequestBody: spec.BufferRequestBody,
 	}
 	for i, quota := range spec.Quotas {
 		if p.auth.removesHeader(http.CanonicalHeaderKey(quota.By.Header)) {
 			c.Add(element("Quotas", i)+".By.Header", "is removed by Auth before quotas count; use By.Consumer")
 		}
 	}
-	for _, l := range c.compileLimits(limitOwner{name: "route " + spec.Name, hasAuth: spec.Auth != nil}, spec.RateLimits, spec.Quotas) {
+	for _, l := range c.compileLimits(limitOwner{name: "route " + spec.Name, hasAuth: spec.Auth != nil},
+		spec.RateLimits, spec.Quotas) {
 		// A request that is refused must not use up a quota, and a client must not choose a key that Auth will replace.
-		if l.by.Consumer || l.isQuota || p.auth.setsHeader(l.by.Header) || p.access.maySetKey(l.by) || l.by.Template != "" {
+		if l.by.Consumer || l.isQuota || p.auth.setsHeader(l.by.Header) || p.access.maySetKey(l.by) ||
+			l.by.Template != "" {
 			p.laterLimits = append(p.laterLimits, l)
 		} else {
 			p.clientLimits = append(p.clientLimits, l)
@@ -362,7 +382,9 @@ func (c *compiler) compilePolicy(spec *Route) *policy {
 
 func (c *compiler) checkOneAnswer(spec *Route) {
 	first := ""
-	for i, isSet := range [...]bool{len(spec.Backends) > 0, spec.Redirect != nil, spec.Aggregate != nil, spec.Handler != nil} {
+	for i, isSet := range [...]bool{
+		len(spec.Backends) > 0, spec.Redirect != nil, spec.Aggregate != nil, spec.Handler != nil,
+	} {
 		name := [...]string{"Backends", "Redirect", "Aggregate", "Handler"}[i]
 		if isSet && first != "" {
 			c.Addf(name, "cannot be combined with %s", first)

@@ -50,22 +50,25 @@ func setNonZero(t *testing.T, v reflect.Value) {
 }
 
 func TestShortcutForPlainRoutesForgetsNoField(t *testing.T) {
-	forEachSetting(t, []string{"Name", "Listeners", "Hosts", "OneLabelWildcards", "Matches", "Backends"}, func(field string, r *Route) {
-		if !r.hasPolicy() {
-			t.Errorf("a route with only %s would be compiled without it", field)
-		}
-		if r.canSharePolicy(&Route{}) || (&Route{}).canSharePolicy(r) {
-			t.Errorf("a route with %s would share its policy with one without it", field)
-		}
-	})
+	forEachSetting(t, []string{"Name", "Listeners", "Hosts", "OneLabelWildcards", "Matches", "Backends"},
+		func(field string, r *Route) {
+			if !r.hasPolicy() {
+				t.Errorf("a route with only %s would be compiled without it", field)
+			}
+			if r.canSharePolicy(&Route{}) || (&Route{}).canSharePolicy(r) {
+				t.Errorf("a route with %s would share its policy with one without it", field)
+			}
+		})
 }
 
 func TestShortcutForPlainBackendsForgetsNoField(t *testing.T) {
-	forEachSetting(t, []string{"Weight", "RequestHeaders", "ResponseHeaders", "Rewrite", "FastCGI"}, func(field string, b *Backend) {
-		if b.hasSameUpstream(&Backend{}) || b.isPlain() && !slices.Contains([]string{"Service", "Port", "PortName"}, field) {
-			t.Errorf("a backend with %s would be taken for one without it", field)
-		}
-	})
+	forEachSetting(t, []string{"Weight", "RequestHeaders", "ResponseHeaders", "Rewrite", "FastCGI"},
+		func(field string, b *Backend) {
+			if b.hasSameUpstream(&Backend{}) ||
+				b.isPlain() && !slices.Contains([]string{"Service", "Port", "PortName"}, field) {
+				t.Errorf("a backend with %s would be taken for one without it", field)
+			}
+		})
 }
 
 func TestPagedListKeepsItemsAcrossPages(t *testing.T) {

@@ -59,58 +59,107 @@ func TestNewRoutesNamesEachBadFieldOfARoute(t *testing.T) {
 		route gateway.Route
 	}{
 		{"Listeners[0] Hosts[0] Hosts[1] Hosts[2] Hosts[3]", gateway.Route{Listeners: []string{"x"}, Hosts: []string{"", "*", "a:80", "a.*.b"}}},
-		{"Matches[0] Matches[1].Prefix Matches[2].Path Matches[3].Path Matches[4].Regexp Matches[5].Method Matches[6].MediaType",
+		{
+			"Matches[0] Matches[1].Prefix Matches[2].Path Matches[3].Path Matches[4].Regexp Matches[5].Method Matches[6].MediaType",
 			gateway.Route{Matches: []gateway.Match{
-				{Path: "/a", Prefix: "/a"}, {Prefix: "a"}, {Path: "/a?b"}, {Path: "/a/%2e%2e"}, {Regexp: "a)|(b"}, {Method: "get"}, {MediaType: "json"},
-			}}},
-		{"Matches[0].Headers[0].Name Matches[0].Headers[1].Name Matches[0].Headers[2].Name Matches[0].Query[0].Regexp Matches[0].Cookies[0].Regexp",
+				{Path: "/a", Prefix: "/a"}, {Prefix: "a"}, {Path: "/a?b"}, {Path: "/a/%2e%2e"}, {Regexp: "a)|(b"},
+				{Method: "get"}, {MediaType: "json"},
+			}},
+		},
+		{
+			"Matches[0].Headers[0].Name Matches[0].Headers[1].Name Matches[0].Headers[2].Name Matches[0].Query[0].Regexp Matches[0].Cookies[0].Regexp",
 			gateway.Route{Matches: []gateway.Match{{
 				Headers: []gateway.ValueMatch{{Name: "a b"}, {Name: "connection"}, {Name: "x-consumer"}},
-				Query:   []gateway.ValueMatch{{Name: "q", Value: "1", Regexp: "1"}}, Cookies: []gateway.ValueMatch{{Name: "c", Regexp: "("}},
-			}}}},
-		{"Backends[0] Backends[1] Backends[2].Service Backends[3].Port Backends[4].Weight Backends[4].Protocol Backends[5]",
+				Query:   []gateway.ValueMatch{{Name: "q", Value: "1", Regexp: "1"}},
+				Cookies: []gateway.ValueMatch{{Name: "c", Regexp: "("}},
+			}}},
+		},
+		{
+			"Backends[0] Backends[1] Backends[2].Service Backends[3].Port Backends[4].Weight Backends[4].Protocol Backends[5]",
 			gateway.Route{Backends: []gateway.Backend{
 				{}, {Service: "a/b", Addrs: []string{"a:1"}}, {Service: "web"}, {Addrs: []string{"a:1"}, Port: 80},
 				{Service: "a/b", Weight: -1, Protocol: "HTTP/3"}, {},
-			}}},
-		{"Backends[0].Addrs[0] Backends[0].Addrs[1] Backends[0].Addrs[2] Backends[0].Addrs[3] Backends[0].Addrs[4] Backends[0].Addrs[5]",
-			gateway.Route{Backends: to("a", ":80", "a:0", "a:+80", "a\tb:80", "http://a:80", "[::1]:80", "my_host:80", "[fe80::1%eth0]:80")}},
-		{"Backends[0].Balance.Algorithm Backends[0].Balance.HashLoad Backends[0].Balance.SlowStart Backends[0].Balance.MaxInFlight " +
-			"Backends[1].Balance.HashBy Backends[2].Balance.HashBy", gateway.Route{Backends: []gateway.Backend{
-			{Service: "a/b", Balance: &gateway.Balance{Algorithm: "Best", HashLoad: math.NaN(), SlowStart: -1, MaxInFlight: -1}},
-			{Service: "a/b", Balance: &gateway.Balance{Algorithm: gateway.ConsistentHash}},
-			{Service: "a/b", Balance: &gateway.Balance{HashBy: gateway.RequestKey{Address: true, Cookie: "c"}}},
-		}}},
-		{"Backends[0].Check.Path Backends[0].Check.Host Backends[0].Check.Interval Backends[0].Ejection.Failures Backends[0].Ejection.MaxShare",
+			}},
+		},
+		{
+			"Backends[0].Addrs[0] Backends[0].Addrs[1] Backends[0].Addrs[2] Backends[0].Addrs[3] Backends[0].Addrs[4] Backends[0].Addrs[5]",
+			gateway.Route{
+				Backends: to("a", ":80", "a:0", "a:+80", "a\tb:80", "http://a:80", "[::1]:80", "my_host:80",
+					"[fe80::1%eth0]:80"),
+			},
+		},
+		{
+			"Backends[0].Balance.Algorithm Backends[0].Balance.HashLoad Backends[0].Balance.SlowStart Backends[0].Balance.MaxInFlight " +
+				"Backends[1].Balance.HashBy Backends[2].Balance.HashBy",
+			gateway.Route{Backends: []gateway.Backend{
+				{Service: "a/b", Balance: &gateway.Balance{Algorithm: "Best", HashLoad: math.NaN(), SlowStart: -1, MaxInFlight: -1}},
+				{Service: "a/b", Balance: &gateway.Balance{Algorithm: gateway.ConsistentHash}},
+				{Service: "a/b", Balance: &gateway.Balance{HashBy: gateway.RequestKey{Address: true, Cookie: "c"}}},
+			}},
+		},
+		{
+			"Backends[0].Check.Path Backends[0].Check.Host Backends[0].Check.Interval Backends[0].Ejection.Failures Backends[0].Ejection.MaxShare",
 			gateway.Route{Backends: []gateway.Backend{{
-				Service: "a/b", Check: &gateway.HealthCheck{Path: "/a?b c", Host: "a:b:c", Interval: -1}, Ejection: &gateway.Ejection{Failures: -2, MaxShare: 2},
-			}}}},
+				Service:  "a/b",
+				Check:    &gateway.HealthCheck{Path: "/a?b c", Host: "a:b:c", Interval: -1},
+				Ejection: &gateway.Ejection{Failures: -2, MaxShare: 2},
+			}}},
+		},
 		{"Redirect Handler Rewrite", gateway.Route{
-			Backends: []gateway.Backend{web}, Redirect: &gateway.Redirect{}, Handler: http.NotFoundHandler(), Rewrite: &gateway.Rewrite{},
+			Backends: []gateway.Backend{web},
+			Redirect: &gateway.Redirect{},
+			Handler:  http.NotFoundHandler(),
+			Rewrite:  &gateway.Rewrite{},
 		}},
 		{"Redirect.Status Redirect.Scheme Redirect.Host Redirect.Prefix",
-			gateway.Route{Redirect: &gateway.Redirect{Status: 200, Scheme: "ftp", Host: "a:80", Path: "/a", Prefix: "/b"}}},
+			gateway.Route{
+				Redirect: &gateway.Redirect{Status: 200, Scheme: "ftp", Host: "a:80", Path: "/a", Prefix: "/b"},
+			}},
 		{"Rewrite.Host Rewrite.Prefix", gateway.Route{Matches: []gateway.Match{{Path: "/a"}}, Rewrite: &gateway.Rewrite{Host: "a:1:2", Prefix: "/"}}},
-		{"RequestHeaders.Set[Host] RequestHeaders.Set[x] RequestHeaders.Add[Y] ResponseHeaders.Remove[0]", gateway.Route{
-			RequestHeaders:  &gateway.HeaderChanges{Set: map[string]string{"Host": "a", "X": "", "x": ""}, Add: map[string]string{"Y": "a\r\nZ: b"}},
-			ResponseHeaders: &gateway.HeaderChanges{Remove: []string{"content-length"}},
-		}},
+		{
+			"RequestHeaders.Set[Host] RequestHeaders.Set[x] RequestHeaders.Add[Y] ResponseHeaders.Remove[0]",
+			gateway.Route{
+				RequestHeaders: &gateway.HeaderChanges{
+					Set: map[string]string{"Host": "a", "X": "", "x": ""},
+					Add: map[string]string{"Y": "a\r\nZ: b"},
+				},
+				ResponseHeaders: &gateway.HeaderChanges{Remove: []string{"content-length"}},
+			},
+		},
 		{"Mirrors[0].Backend Mirrors[1].Share Fault.AbortStatus Fault.Delay Fault.DelayShare", gateway.Route{
-			Mirrors: []gateway.Mirror{{}, {Backend: web, Share: 50}}, Fault: &gateway.Fault{AbortStatus: 200, Delay: -1, DelayShare: -1},
+			Mirrors: []gateway.Mirror{{}, {Backend: web, Share: 50}},
+			Fault:   &gateway.Fault{AbortStatus: 200, Delay: -1, DelayShare: -1},
 		}},
-		{"CORS.Origins[0] CORS.Origins[1] CORS.Methods[0] CORS.MaxAge Compression.Level Compression.Types[0]", gateway.Route{
-			CORS:        &gateway.CORS{Origins: []string{"a.test", "https://a.test/"}, Methods: []string{"GET, PUT"}, MaxAge: -1},
-			Compression: &gateway.Compression{Level: 10, Types: []string{"json"}},
-		}},
+		{
+			"CORS.Origins[0] CORS.Origins[1] CORS.Methods[0] CORS.MaxAge Compression.Level Compression.Types[0]",
+			gateway.Route{
+				CORS: &gateway.CORS{
+					Origins: []string{"a.test", "https://a.test/"},
+					Methods: []string{"GET, PUT"},
+					MaxAge:  -1,
+				},
+				Compression: &gateway.Compression{Level: 10, Types: []string{"json"}},
+			},
+		},
 		{"Deprecation.Sunset Deprecation.Link", gateway.Route{Deprecation: &gateway.Deprecation{Since: time.Unix(2, 0), Sunset: time.Unix(1, 0), Link: "<a>"}}},
 		{"Auth Fault Deprecation Aggregate.Parts", gateway.Route{
-			Auth: &gateway.Auth{}, Fault: &gateway.Fault{}, Deprecation: &gateway.Deprecation{}, Aggregate: &gateway.Aggregate{},
+			Auth:        &gateway.Auth{},
+			Fault:       &gateway.Fault{},
+			Deprecation: &gateway.Deprecation{},
+			Aggregate:   &gateway.Aggregate{},
 		}},
 		{"Auth.APIKeyHeader Auth.Realm Auth.Claims[role]",
-			gateway.Route{Auth: &gateway.Auth{APIKeyHeader: "a b", Realm: "\n", Claims: map[string][]string{"role": {"x"}}}}},
-		{"Auth.JWT Auth.JWT.Issuer Auth.JWT.Audiences Auth.JWT.RootCAs Auth.JWT.ClaimHeaders[b]", gateway.Route{Auth: &gateway.Auth{JWT: &gateway.JWT{
-			Audiences: []string{""}, RootCAs: []byte("x"), ClaimHeaders: map[string]string{"a": "X-User", "b": "x-user"},
-		}}}},
+			gateway.Route{
+				Auth: &gateway.Auth{APIKeyHeader: "a b", Realm: "\n", Claims: map[string][]string{"role": {"x"}}},
+			}},
+		{
+			"Auth.JWT Auth.JWT.Issuer Auth.JWT.Audiences Auth.JWT.RootCAs Auth.JWT.ClaimHeaders[b]",
+			gateway.Route{Auth: &gateway.Auth{JWT: &gateway.JWT{
+				Audiences:    []string{""},
+				RootCAs:      []byte("x"),
+				ClaimHeaders: map[string]string{"a": "X-User", "b": "x-user"},
+			}}},
+		},
 		{"Auth.JWT.KeysURL", gateway.Route{Auth: &gateway.Auth{JWT: &gateway.JWT{Issuer: "i", Audiences: token.Audiences, KeysURL: "file:///keys"}}}},
 		{"Auth.JWT.Keys", gateway.Route{Auth: &gateway.Auth{JWT: &gateway.JWT{
 			Issuer: "i", Audiences: token.Audiences, Keys: []byte(`{"keys":[{"kty":"oct","k":"c2hvcnQ"}]}`),
@@ -120,7 +169,8 @@ func TestNewRoutesNamesEachBadFieldOfARoute(t *testing.T) {
 			Quotas:     []gateway.Quota{{Requests: 1}, {Requests: 1, Per: time.Hour, Monthly: true}},
 		}},
 		{"Quotas[0].By.Header", gateway.Route{
-			Auth: &gateway.Auth{APIKeyHeader: "X-Key"}, Quotas: []gateway.Quota{{Requests: 1, Monthly: true, By: gateway.RequestKey{Header: "x-key"}}},
+			Auth:   &gateway.Auth{APIKeyHeader: "X-Key"},
+			Quotas: []gateway.Quota{{Requests: 1, Monthly: true, By: gateway.RequestKey{Header: "x-key"}}},
 		}},
 		{"Aggregate.Parts[0].Timeout Aggregate.Parts[1].Key Aggregate.Parts[1].Backend", gateway.Route{
 			Aggregate: &gateway.Aggregate{Parts: []gateway.Part{{Key: "a", Backend: web, Timeout: -1}, {Key: "a"}}},
@@ -149,7 +199,11 @@ func TestNewRoutesChecksTheSpecAsAWhole(t *testing.T) {
 			{Addr: "localhost:81", Protocol: gateway.HTTPS},
 			{Addr: ":82", Protocol: "QUIC"},
 		},
-		Routes: []gateway.Route{{Name: "a", RateLimits: limit(1)}, {Name: "a", RateLimits: limit(2)}, {Listeners: []string{"tcp"}}},
+		Routes: []gateway.Route{
+			{Name: "a", RateLimits: limit(1)},
+			{Name: "a", RateLimits: limit(2)},
+			{Listeners: []string{"tcp"}},
+		},
 		Streams: []gateway.StreamRoute{
 			{Name: "a", Listeners: []string{"tcp"}, Hosts: []string{"a.test"}, ProxyProtocol: 3},
 			{Name: "b", Listeners: []string{"tcp", "udp"}, Backends: []gateway.Backend{{Service: "a/b", Rewrite: &gateway.Rewrite{}}}},
@@ -181,8 +235,11 @@ func TestOpenNamesEachBadField(t *testing.T) {
 
 // fillAtRandom sets about that share of the fields, at any depth, to values that are often at some edge.
 func fillAtRandom(r *rand.Rand, v reflect.Value, share float64) {
-	texts := []string{"", "a", "/", "/a/", "%", "/%2", "*", "*.", "*.a", ".", "a/b", "a:1", ":0", "[", "[::1]:1", "(", "\x00", "\xff", "?", "http://a",
-		"sha256:", "GET", "HTTP", "HTTPS", "TLS", "TCP", "UDP"}
+	texts := []string{
+		"", "a", "/", "/a/", "%", "/%2", "*", "*.", "*.a", ".", "a/b", "a:1", ":0", "[", "[::1]:1", "(", "\x00", "\xff",
+		"?", "http://a",
+		"sha256:", "GET", "HTTP", "HTTPS", "TLS", "TCP", "UDP",
+	}
 	switch v.Kind() {
 	case reflect.Struct:
 		for i := range v.NumField() {
@@ -243,8 +300,16 @@ func TestEachAcceptedRouteCanBeServed(t *testing.T) {
 			fillAtRandom(r, reflect.ValueOf(&route).Elem(), 0.3)
 			fillAtRandom(r, reflect.ValueOf(&backends[0].Balance).Elem(), 0.2)
 			route.Name, route.Listeners, route.Hosts, route.Matches, route.Backends = "r", nil, nil, nil, backends
-			route.Timeouts, route.Retry, route.Mirrors, route.Redirect, route.Aggregate = gateway.Timeouts{}, nil, nil, nil, nil
-			if routes, err := gateway.NewRoutes(gateway.Spec{Listeners: []gateway.Listener{{Addr: ":80"}}, Routes: []gateway.Route{route}}); err == nil {
+			route.Timeouts = gateway.Timeouts{}
+			route.Retry = nil
+			route.Mirrors = nil
+			route.Redirect = nil
+			route.Aggregate = nil
+			routes, err := gateway.NewRoutes(gateway.Spec{
+				Listeners: []gateway.Listener{{Addr: ":80"}},
+				Routes:    []gateway.Route{route},
+			})
+			if err == nil {
 				expect(l, "error", l.gateway.SetRoutes(routes), nil)
 				if response, err := l.client.Get("http://shop.test/a"); err == nil { // MaxResponseBody may cut it off
 					response.Body.Close()
@@ -288,33 +353,53 @@ func TestRoutesOutlastChangesOfTheirSpec(t *testing.T) {
 	inLab(t, func(l *lab) {
 		web, copies, key := l.startWitness("web"), l.startWitness("copies"), newTokenKey("k")
 		changes := func(name string) *gateway.HeaderChanges {
-			return &gateway.HeaderChanges{Set: map[string]string{name: "1"}, Add: map[string]string{name: "2"}, Remove: []string{"Gone"}}
+			return &gateway.HeaderChanges{
+				Set:    map[string]string{name: "1"},
+				Add:    map[string]string{name: "2"},
+				Remove: []string{"Gone"},
+			}
 		}
 		tokens := key.staticJWT()
 		tokens.ClaimHeaders = map[string]string{"role": "Role"}
 		spec := gateway.Spec{
 			Consumers: []gateway.Consumer{{Name: "ann", APIKeys: []string{"k"}, Scopes: []string{"read"}}},
 			Routes: []gateway.Route{{
-				Name: "all", Listeners: []string{"http"}, Hosts: []string{"shop.test"},
-				Matches:        []gateway.Match{{Prefix: "/api", Query: []gateway.ValueMatch{{Name: "q"}}}},
-				Backends:       []gateway.Backend{{Addrs: []string{web.addr}, RequestHeaders: changes("Backend")}},
-				RequestHeaders: changes("In"), ResponseHeaders: changes("Out"), Rewrite: &gateway.Rewrite{Prefix: "/v2"},
-				Mirrors: []gateway.Mirror{{Backend: to(copies.addr)[0]}}, Fault: &gateway.Fault{Delay: time.Second},
-				CORS:        &gateway.CORS{Origins: []string{"https://app.test"}, ExposeHeaders: []string{"Out"}},
-				Compression: &gateway.Compression{Types: []string{"text/plain"}}, Deprecation: &gateway.Deprecation{Since: time.Unix(7, 0)},
-				Auth:       &gateway.Auth{JWT: tokens, Consumers: []string{"ann"}, Scopes: []string{"read"}, Claims: map[string][]string{"role": {"x"}}},
-				RateLimits: []gateway.RateLimit{{Requests: 5}}, Sticky: &gateway.StickyCookie{Name: "s"},
+				Name:            "all",
+				Listeners:       []string{"http"},
+				Hosts:           []string{"shop.test"},
+				Matches:         []gateway.Match{{Prefix: "/api", Query: []gateway.ValueMatch{{Name: "q"}}}},
+				Backends:        []gateway.Backend{{Addrs: []string{web.addr}, RequestHeaders: changes("Backend")}},
+				RequestHeaders:  changes("In"),
+				ResponseHeaders: changes("Out"),
+				Rewrite:         &gateway.Rewrite{Prefix: "/v2"},
+				Mirrors:         []gateway.Mirror{{Backend: to(copies.addr)[0]}},
+				Fault:           &gateway.Fault{Delay: time.Second},
+				CORS:            &gateway.CORS{Origins: []string{"https://app.test"}, ExposeHeaders: []string{"Out"}},
+				Compression:     &gateway.Compression{Types: []string{"text/plain"}},
+				Deprecation:     &gateway.Deprecation{Since: time.Unix(7, 0)},
+				Auth: &gateway.Auth{
+					JWT:       tokens,
+					Consumers: []string{"ann"},
+					Scopes:    []string{"read"},
+					Claims:    map[string][]string{"role": {"x"}},
+				},
+				RateLimits: []gateway.RateLimit{{Requests: 5}},
+				Sticky:     &gateway.StickyCookie{Name: "s"},
 			}, {
-				Name: "moved", Auth: &gateway.Auth{APIKeyHeader: "Key", Scopes: []string{"read"}}, Redirect: &gateway.Redirect{Host: "new.test"},
+				Name:     "moved",
+				Auth:     &gateway.Auth{APIKeyHeader: "Key", Scopes: []string{"read"}},
+				Redirect: &gateway.Redirect{Host: "new.test"},
 			}},
 		}
 		l.open(gateway.Config{}, spec)
 		wipeValue(reflect.ValueOf(&spec).Elem())
 
 		start := time.Now()
-		got := l.get("/api/x?q", key.bearer(tokenClaims{"scope": "read", "role": "x"}), "Origin: https://app.test", "Gone: 1")
+		got := l.get("/api/x?q", key.bearer(tokenClaims{"scope": "read", "role": "x"}), "Origin: https://app.test",
+			"Gone: 1")
 		expect(l, "answer", fmt.Sprint(got.verdict(), " after ", time.Since(start)), "web after 1s")
-		expectHeaders(l, got.Header, "Out: 1|2", "Access-Control-Expose-Headers: Out", "Vary: Accept-Encoding|Origin", "Deprecation: @7", "Ratelimit-Limit: 5")
+		expectHeaders(l, got.Header, "Out: 1|2", "Access-Control-Expose-Headers: Out", "Vary: Accept-Encoding|Origin",
+			"Deprecation: @7", "Ratelimit-Limit: 5")
 		expect(l, "cookie", strings.HasPrefix(sessionOf(l, got), "Cookie: s="), true)
 		expectHeaders(l, web.last(l).Header, "In: 1|2", "Backend: 1|2", "Gone: ", "Role: x")
 		expect(l, "target of the copy", copies.last(l).RequestURI, "/v2/x?q")

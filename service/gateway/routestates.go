@@ -17,8 +17,8 @@ type routeState struct {
 	buckets                                    [len(durationBuckets) + 1]atomic.Uint64
 }
 
-// stateHandover orders the making of states with the swap of snapshots. A state is made only in the current snapshot, and only if
-// the previous one has none to hand over.
+// stateHandover orders the making of states with the swap of snapshots. A state is made only in the current snapshot,
+// and only if the previous one has none to hand over.
 type stateHandover struct {
 	mu       sync.Mutex
 	previous *snapshot // nil: all its states have been handed over
@@ -65,8 +65,8 @@ func (g *Gateway) swapSnapshot(next *snapshot) (previous *snapshot) {
 	return g.handover.previous
 }
 
-// handOverStates ends the states of the routes that have gone. It holds no lock that a request needs, and looks a name up only
-// where the order of the routes has changed.
+// handOverStates ends the states of the routes that have gone. It holds no lock that a request needs, and looks a name
+// up only where the order of the routes has changed.
 func (g *Gateway) handOverStates(previous, next *snapshot, pace *pacer) {
 	shift := 0
 	for i := range previous.states {

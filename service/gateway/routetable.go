@@ -10,13 +10,16 @@ import (
 	"strings"
 )
 
-// routeTable finds the route for a request among those of a listener. It costs at most one lookup by hash for each label of the host
-// and each segment of the path. Only matchers with the same host and path, and a host's regular expressions, are tried one by one.
+// routeTable finds the route for a request among those of a listener. It costs at most one lookup by hash for each
+// label of the host and each segment of the path. Only matchers with the same host and path, and a host's regular
+// expressions, are tried one by one.
 //
-// The matchers of a large table do not fit a cache. All that leads to them is kept small, so that a lookup waits for memory once.
+// The matchers of a large table do not fit a cache. All that leads to them is kept small, so that a lookup waits for
+// memory once.
 type routeTable struct {
-	byHost    hostIndex[pathTable]
-	slots     []uint32 // of all hosts. 0: free; else an index of matchers within indexMask, and above it a tag from the path's hash
+	byHost hostIndex[pathTable]
+	// Of all hosts. 0: free; else an index of matchers within indexMask, and above it a tag from the path's hash.
+	slots     []uint32
 	indexMask uint32
 	matchers  pagedList[matcher] // a copy of Routes.matchers
 	longest   int                // length of the longest path
@@ -24,14 +27,15 @@ type routeTable struct {
 	replaced map[hostKey]*routeTable // by Routes.Replace; each has the routes of that pattern under any host
 }
 
-// pathTable is the part of routeTable.slots that is one host's hash table. It has the first matcher of each path, and a free slot.
-// Regular expressions and the prefix "/" are under the empty path.
+// pathTable is the part of routeTable.slots that is one host's hash table. It has the first matcher of each path, and a
+// free slot. Regular expressions and the prefix "/" are under the empty path.
 type pathTable struct {
 	from, to uint32
 	lengths  uint32 // has bit n%32 if a path has n bytes, which spares most lookups of prefixes that are not there
 }
 
-// findRoute returns the matcher that takes a request with that normal host and path, or nil. Stream routes need no request.
+// findRoute returns the matcher that takes a request with that normal host and path, or nil. Stream routes need no
+// request.
 func (t *routeTable) findRoute(r *http.Request, host, path string) (found *matcher) {
 	if len(t.replaced) > 0 {
 		t.visitHost(host, func(h hostPaths, severalLabels bool) bool {
@@ -102,9 +106,9 @@ func (m *matcher) admits(r *http.Request, path string, severalLabels bool) bool 
 	return !(severalLabels && m.oneLabel) && m.conditions.holdFor(r, path)
 }
 
-// routeRequest is findRoute for the request's own path. It refuses a path whose route depends on the server that reads it, if the
-// routes differ in what they check or in who answers: a route's checks could otherwise be bypassed through another route to
-// the same server.
+// routeRequest is findRoute for the request's own path. It refuses a path whose route depends on the server that reads
+// it, if the routes differ in what they check or in who answers: a route's checks could otherwise be bypassed through
+// another route to the same server.
 func (t *routeTable) routeRequest(r *http.Request, host string) (*matcher, *refusal) {
 	path := r.URL.Path
 	isPlain := r.URL.RawPath == "" && path != "" && isPlainPath(path)
@@ -131,8 +135,8 @@ func (t *routeTable) routeRequest(r *http.Request, host string) (*matcher, *refu
 	return m, nil
 }
 
-// isInterchangeable reports whether two routes check the same and pass a request on in the same way. What cannot be compared, and
-// each setting that is not named here as harmless, makes them differ.
+// isInterchangeable reports whether two routes check the same and pass a request on in the same way. What cannot be
+// compared, and each setting that is not named here as harmless, makes them differ.
 func (r *route) isInterchangeable(other *route) bool {
 	if r.index == other.index {
 		return true
@@ -140,7 +144,8 @@ func (r *route) isInterchangeable(other *route) bool {
 	var policies [2]policy
 	for i, r := range [...]*route{r, other} {
 		p := *r.policy
-		if len(r.backends) == 0 || p.changes.rewrite != nil || p.access != nil && p.access.InFlight > 0 && p.access.InFlightName == "" ||
+		if len(r.backends) == 0 || p.changes.rewrite != nil ||
+			p.access != nil && p.access.InFlight > 0 && p.access.InFlightName == "" ||
 			slices.ContainsFunc(r.backends, backend.isRewritten) || p.fallback != nil && p.fallback.isRewritten() {
 			return false // the outcome depends on the match, or on the route's name
 		}

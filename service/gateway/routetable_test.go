@@ -18,8 +18,10 @@ func tenantsSpec(hosts int) (spec gateway.Spec) {
 	for h := range hosts {
 		for r := range 10 {
 			spec.Routes = append(spec.Routes, gateway.Route{
-				Name: fmt.Sprintf("tenant-%d/route-%d", h, r), Hosts: []string{fmt.Sprintf("tenant-%d.example.com", h)},
-				Matches: under(fmt.Sprintf("/api/v1/resource-%d", r)), Backends: []gateway.Backend{{Service: fmt.Sprintf("tenant-%d/web", h), Port: 80}},
+				Name:     fmt.Sprintf("tenant-%d/route-%d", h, r),
+				Hosts:    []string{fmt.Sprintf("tenant-%d.example.com", h)},
+				Matches:  under(fmt.Sprintf("/api/v1/resource-%d", r)),
+				Backends: []gateway.Backend{{Service: fmt.Sprintf("tenant-%d/web", h), Port: 80}},
 			})
 		}
 	}
@@ -28,11 +30,19 @@ func tenantsSpec(hosts int) (spec gateway.Spec) {
 
 func TestMatchDoesNotAllocate(t *testing.T) {
 	spec := tenantsSpec(10)
-	spec.Routes = append(spec.Routes, gateway.Route{Name: "conditions", Hosts: []string{"*.example.com"}, Matches: []gateway.Match{{
-		Method: "GET", Headers: valueIs("V", "1"), Query: valueIs("q", "1"), Cookies: valueIs("c", "1"),
-	}}})
+	spec.Routes = append(spec.Routes, gateway.Route{
+		Name:  "conditions",
+		Hosts: []string{"*.example.com"},
+		Matches: []gateway.Match{{
+			Method: "GET", Headers: valueIs("V", "1"), Query: valueIs("q", "1"), Cookies: valueIs("c", "1"),
+		}},
+	})
 	routes := must(gateway.NewRoutes(spec))
-	for path, want := range map[string]string{"/api/v1/resource-7/42": "tenant-3/route-7", "/other?a=b&q=1": "conditions", "/other": ""} {
+	for path, want := range map[string]string{
+		"/api/v1/resource-7/42": "tenant-3/route-7",
+		"/other?a=b&q=1":        "conditions",
+		"/other":                "",
+	} {
 		r, got := newIncoming("GET", "http://tenant-3.example.com:8080"+path, "V: 1", "Cookie: a=b; c=1"), ""
 		expect(t, "allocations for "+path, testing.AllocsPerRun(100, func() { got, _ = routes.Match("", r) }), 0)
 		expect(t, "route", got, want)
@@ -53,11 +63,13 @@ func TestReloadAllocatesNoObjectForEachRouteHostOrBackend(t *testing.T) {
 		g.SetRoutes(routes[0])
 	})
 	if compiling > 300 || setting > 30 {
-		t.Errorf("%v allocations to compile 10,000 routes of 1,000 hosts and backends, and %v to set them", compiling, setting)
+		t.Errorf("%v allocations to compile 10,000 routes of 1,000 hosts and backends, and %v to set them",
+			compiling, setting)
 	}
 }
 
-// What a reload allocates brings the next collection nearer, and that stalls a single core for longer than anything else.
+// What a reload allocates brings the next collection nearer, and that stalls a single core for longer than anything
+// else.
 func TestReloadAllocatesLittleForEachRoute(t *testing.T) {
 	spec := tenantsSpec(1000)
 	g := must(gateway.Open(gateway.Config{Routes: must(gateway.NewRoutes(spec))}))
@@ -99,10 +111,16 @@ func BenchmarkReload(b *testing.B) {
 	for h := range 10_000 {
 		slice := &clusterparts.EndpointSlice{Ports: []clusterparts.EndpointPort{{Port: 8080}}}
 		for i := range 3 {
-			slice.Endpoints = append(slice.Endpoints, clusterparts.Endpoint{Addr: netip.AddrFrom4([4]byte{10, byte(i), byte(h >> 8), byte(h)}), Ready: true})
+			slice.Endpoints = append(slice.Endpoints, clusterparts.Endpoint{
+				Addr:  netip.AddrFrom4([4]byte{10, byte(i), byte(h >> 8), byte(h)}),
+				Ready: true,
+			})
 		}
 		expect(b, "error", g.SetService(clusterparts.Service{
-			Namespace: fmt.Sprint("tenant-", h), Name: "web", Ports: []clusterparts.ServicePort{{Port: 80}}, Slices: []*clusterparts.EndpointSlice{slice},
+			Namespace: fmt.Sprint("tenant-", h),
+			Name:      "web",
+			Ports:     []clusterparts.ServicePort{{Port: 80}},
+			Slices:    []*clusterparts.EndpointSlice{slice},
 		}), nil)
 	}
 	b.ReportAllocs()

@@ -7,14 +7,15 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Follow takes services with their endpoints from a watch, such as that of a service.Tracker. It returns nil only when ctx ends.
+// Follow takes services with their endpoints from a watch, such as that of a service.Tracker. It returns nil only when
+// ctx ends.
 func (g *Gateway) Follow(ctx context.Context, services clusterparts.Watch[clusterparts.Service]) error {
 	return clusterparts.Follow(ctx, g.Sync, clusterparts.In(services, g.SetService, g.DeleteService))
 }
 
-// SetService adds or replaces a service, which must not be changed afterwards. New requests see its endpoints when the call returns;
-// an endpoint that is gone or terminating finishes what it has. An invalid service gives a [*clusterparts.FieldError], and the last
-// good one stays.
+// SetService adds or replaces a service, which must not be changed afterwards. New requests see its endpoints when the
+// call returns; an endpoint that is gone or terminating finishes what it has. An invalid service gives a
+// [*clusterparts.FieldError], and the last good one stays.
 func (g *Gateway) SetService(s clusterparts.Service) error {
 	err := s.Validate()
 	g.mu.Lock()
@@ -58,7 +59,8 @@ func (g *Gateway) Sync(uint64) error {
 	return nil
 }
 
-// adoptUpstreams fills next.upstreams, with those that exist where the settings are the same. It returns the ones left over.
+// adoptUpstreams fills next.upstreams, with those that exist where the settings are the same. It returns the ones left
+// over.
 func (g *Gateway) adoptUpstreams(next *snapshot, pace *pacer) (unused []*upstream) {
 	if g.upstreams == nil {
 		g.upstreams, g.byService = map[upstreamKey]*upstream{}, map[string][]*upstream{}
@@ -99,7 +101,8 @@ func (g *Gateway) adoptUpstreams(next *snapshot, pace *pacer) (unused []*upstrea
 }
 
 func (g *Gateway) findOrAddUpstream(spec *upstreamSpec, previous []*upstream, place int) *upstream {
-	if place < len(previous) && previous[place] != nil && previous[place].upstreamKey == spec.upstreamKey { // most keep their place
+	if place < len(previous) && previous[place] != nil && previous[place].upstreamKey == spec.upstreamKey {
+		// Most keep their place.
 		return previous[place]
 	}
 	u := g.upstreams[spec.upstreamKey]
@@ -115,7 +118,8 @@ func (g *Gateway) findOrAddUpstream(spec *upstreamSpec, previous []*upstream, pl
 
 func (g *Gateway) forgetUpstream(u *upstream) {
 	delete(g.upstreams, u.upstreamKey)
-	if others := slices.DeleteFunc(g.byService[u.service], func(other *upstream) bool { return other == u }); len(others) > 0 {
+	others := slices.DeleteFunc(g.byService[u.service], func(other *upstream) bool { return other == u })
+	if len(others) > 0 {
 		g.byService[u.service] = others
 	} else {
 		delete(g.byService, u.service)

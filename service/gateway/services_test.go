@@ -40,7 +40,9 @@ func (l *lab) webPod(host string) clusterparts.Pod {
 func TestRequestsFollowTheTrackersPods(t *testing.T) {
 	inLab(t, func(l *lab) {
 		f := l.serveFleet(gateway.Balance{}, "a b")
-		tracker := l.followTracker(clusterparts.Service{Ports: []clusterparts.ServicePort{{Port: 80, TargetPort: 8080}}})
+		tracker := l.followTracker(clusterparts.Service{
+			Ports: []clusterparts.ServicePort{{Port: 80, TargetPort: 8080}},
+		})
 		answersAfter := func(what string, err error, want string) {
 			l.Helper()
 			expect(l, what, err, nil)
@@ -71,14 +73,19 @@ func TestRequestsFollowTheTrackersPods(t *testing.T) {
 }
 
 func TestServicePortChoosesEndpointsFamilyAndProtocol(t *testing.T) {
-	for _, families := range [][]clusterparts.Family{{clusterparts.IPv4, clusterparts.IPv6}, {clusterparts.IPv6, clusterparts.IPv4}, {clusterparts.IPv6}} {
+	for _, families := range [][]clusterparts.Family{
+		{clusterparts.IPv4, clusterparts.IPv6},
+		{clusterparts.IPv6, clusterparts.IPv4},
+		{clusterparts.IPv6},
+	} {
 		inLab(t, func(l *lab) {
 			l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
 				io.WriteString(w, fmt.Sprint(r.Proto, " ", r.Context().Value(http.LocalAddrContextKey)))
 			})
 			l.serve()
 			tracker, pod := l.followTracker(clusterparts.Service{Families: families, Ports: []clusterparts.ServicePort{
-				{Name: "dns", Port: 80, TargetPort: 53, Protocol: clusterparts.UDP}, {Name: "web", Port: 80, TargetPort: 8080},
+				{Name: "dns", Port: 80, TargetPort: 53, Protocol: clusterparts.UDP},
+				{Name: "web", Port: 80, TargetPort: 8080},
 				{Name: "rpc", Port: 81, TargetName: "own", AppProtocol: "kubernetes.io/h2c"},
 			}}), l.webPod("a")
 			pod.Ports = []clusterparts.PodPort{{Name: "own", Port: 8080}}
@@ -92,9 +99,12 @@ func TestServicePortChoosesEndpointsFamilyAndProtocol(t *testing.T) {
 				backend gateway.Backend
 				want    string
 			}{
-				{gateway.Backend{Port: 80}, "HTTP/1.1 " + addr}, {gateway.Backend{PortName: "rpc"}, "HTTP/2.0 " + addr},
+				{gateway.Backend{Port: 80}, "HTTP/1.1 " + addr},
+				{gateway.Backend{PortName: "rpc"}, "HTTP/2.0 " + addr},
 				{gateway.Backend{Port: 81, Protocol: gateway.HTTP1}, "HTTP/1.1 " + addr},
-				{gateway.Backend{}, "503"}, {gateway.Backend{Port: 8080}, "503"}, {gateway.Backend{PortName: "dns"}, "503"},
+				{gateway.Backend{}, "503"},
+				{gateway.Backend{Port: 8080}, "503"},
+				{gateway.Backend{PortName: "dns"}, "503"},
 			} {
 				c.backend.Service = "shop/web"
 				l.setSpec(gateway.Spec{Routes: []gateway.Route{{Name: "r", Backends: []gateway.Backend{c.backend}}}})
@@ -109,7 +119,11 @@ func TestRefusedServiceLeavesTheLastGoodOne(t *testing.T) {
 	inLab(t, func(l *lab) {
 		f := l.serveFleet(gateway.Balance{}, "a")
 		f.listEndpoints("a")
-		err := l.gateway.SetService(clusterparts.Service{Namespace: "shop", Name: "web", Ports: []clusterparts.ServicePort{{Port: 0, TargetPort: 1}}})
+		err := l.gateway.SetService(clusterparts.Service{
+			Namespace: "shop",
+			Name:      "web",
+			Ports:     []clusterparts.ServicePort{{Port: 0, TargetPort: 1}},
+		})
 		expectFaults(l, err, "", "spec.ports[0].port")
 		expect(l, "answer", l.get("/").verdict(), "a")
 		expect(l, "RefusedServices", l.gateway.Stats().RefusedServices, 1)
@@ -117,7 +131,11 @@ func TestRefusedServiceLeavesTheLastGoodOne(t *testing.T) {
 		expect(l, "RefusedServices once it is mended", l.gateway.Stats().RefusedServices, 0)
 
 		l.gateway.Close()
-		for _, err := range []error{l.gateway.SetService(clusterparts.Service{}), l.gateway.DeleteService("shop/web"), l.gateway.Sync(1)} {
+		for _, err := range []error{
+			l.gateway.SetService(clusterparts.Service{}),
+			l.gateway.DeleteService("shop/web"),
+			l.gateway.Sync(1),
+		} {
 			expect(l, "closed", errors.Is(err, clusterparts.ErrClosed), true)
 		}
 	})

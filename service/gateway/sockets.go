@@ -47,7 +47,8 @@ type socket struct {
 	retired  chan struct{} // closed when the server takes no more of them
 }
 
-// currentRoutes returns the routes for a new request. One that was on its way when the socket closed gets those that it had last.
+// currentRoutes returns the routes for a new request. One that was on its way when the socket closed gets those that it
+// had last.
 func (s *socket) currentRoutes() (*snapshot, *port) {
 	current := s.gateway.snapshot.Load()
 	if p := current.portByKey[s.key]; p != nil {
@@ -57,7 +58,8 @@ func (s *socket) currentRoutes() (*snapshot, *port) {
 	return last, last.portByKey[s.key]
 }
 
-// bindSockets returns sockets for the ports of routes that have none yet. After an error all is as it was. It needs g.mu.
+// bindSockets returns sockets for the ports of routes that have none yet. After an error all is as it was. It needs
+// g.mu.
 func (g *Gateway) bindSockets(routes *Routes) ([]*socket, error) {
 	// ":80" and "10.0.0.1:80" cannot be bound together, so a socket that goes makes way for one on its port.
 	var free, taken []*port
@@ -102,7 +104,8 @@ func (g *Gateway) bindSockets(routes *Routes) ([]*socket, error) {
 func (s *socket) overlapsWith(key portKey) bool {
 	host, port, _ := net.SplitHostPort(key.addr)
 	ownHost, _, _ := net.SplitHostPort(s.key.addr)
-	return key.isUDP == s.key.isUDP && port == fmt.Sprint(s.addr.Port()) && (host == "" || ownHost == "" || host == ownHost)
+	return key.isUDP == s.key.isUDP && port == fmt.Sprint(s.addr.Port()) &&
+		(host == "" || ownHost == "" || host == ownHost)
 }
 
 func (g *Gateway) bindAllOrNone(ports []*port) (opened []*socket, err error) {
@@ -196,7 +199,8 @@ func (s *socket) closeSocket() {
 	}
 }
 
-// pauseAfterError waits after a failed accept or read, as for too many open files. It reports whether the socket is still open.
+// pauseAfterError waits after a failed accept or read, as for too many open files. It reports whether the socket is
+// still open.
 func (s *socket) pauseAfterError(err error, sampler *logSampler) bool {
 	if s.closed.Err() == nil && sampler.isDue() {
 		s.gateway.log.Warn("accepting failed", "addr", s.addr, "error", err)
@@ -232,8 +236,8 @@ func (s *socket) acceptClients() {
 // firstRequestTime is how long a closed socket waits for the first request of a connection that it has accepted.
 const firstRequestTime = 2 * time.Second
 
-// retireServer follows the socket's closing. http.Server.Shutdown drops a request that arrives after it, and a client repeats that only
-// on a connection that it has used before.
+// retireServer follows the socket's closing. http.Server.Shutdown drops a request that arrives after it, and a client
+// repeats that only on a connection that it has used before.
 func (s *socket) retireServer() {
 	defer close(s.retired)
 	s.server.SetKeepAlivesEnabled(false)
@@ -298,13 +302,17 @@ func (g *Gateway) newHTTPServer() *http.Server {
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			g.serveRequest(w, r, r.Context().Value(clientConnKey{}).(*clientConn))
 		}),
-		Protocols: &protocols, MaxHeaderBytes: g.limits.HeaderBytes, ReadHeaderTimeout: g.limits.Handshake, IdleTimeout: g.limits.KeepAlive,
+		Protocols:         &protocols,
+		MaxHeaderBytes:    g.limits.HeaderBytes,
+		ReadHeaderTimeout: g.limits.Handshake,
+		IdleTimeout:       g.limits.KeepAlive,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: g.limits.Streams, WriteByteTimeout: g.limits.Idle,
 			MaxReadFrameSize: 16 << 10, // the default would let each connection hold a buffer of 1 MiB
 			// Streams that wait must not use up the window of the connection (RFC 9113 section 5.2).
-			MaxReceiveBufferPerStream:     g.limits.StreamWindow,
-			MaxReceiveBufferPerConnection: min(g.limits.Streams, math.MaxInt32/g.limits.StreamWindow) * g.limits.StreamWindow,
+			MaxReceiveBufferPerStream: g.limits.StreamWindow,
+			MaxReceiveBufferPerConnection: min(g.limits.Streams, math.MaxInt32/g.limits.StreamWindow) *
+				g.limits.StreamWindow,
 		},
 		ErrorLog:    slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
 		BaseContext: func(net.Listener) context.Context { return g.ctx },

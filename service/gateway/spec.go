@@ -26,37 +26,39 @@ const (
 	UDP   Protocol = "UDP"
 )
 
-// Listener is a way in. Listeners with the same Addr share a socket. They must differ in Host and have the same Protocol, except
-// that HTTPS and TLS can be mixed and that UDP has ports of its own. A request belongs to the one whose Host fits it best, and sees
-// only that listener's routes.
+// Listener is a way in. Listeners with the same Addr share a socket. They must differ in Host and have the same
+// Protocol, except that HTTPS and TLS can be mixed and that UDP has ports of its own. A request belongs to the one
+// whose Host fits it best, and sees only that listener's routes.
 type Listener struct {
 	Name string // unique; default: Addr
 
-	// Addr is "ip:port" or ":port". Port 0 takes a free port, which [Gateway.Addrs] tells. An HTTP listener without Addr has no
-	// socket, and gets the requests that the application passes to [Gateway.ServeHTTP].
+	// Addr is "ip:port" or ":port". Port 0 takes a free port, which [Gateway.Addrs] tells. An HTTP listener without
+	// Addr has no socket, and gets the requests that the application passes to [Gateway.ServeHTTP].
 	Addr string
 
-	Protocol Protocol   // default: HTTPS if TLS is set, else HTTP
-	Host     string     // "shop.example.com", or "*.example.com" for one or more labels; default: any. Not for TCP and UDP
-	TLS      *ServerTLS // required for HTTPS. With protocol TLS the gateway terminates TLS if it is set, and else passes it through
+	Protocol Protocol // default: HTTPS if TLS is set, else HTTP
+	// "shop.example.com", or "*.example.com" for one or more labels; default: any. Not for TCP and UDP.
+	Host string
+	// Required for HTTPS. With protocol TLS the gateway terminates TLS if it is set, and else passes it through.
+	TLS *ServerTLS
 
 	// PublicPort is the port that clients connect to, for redirects and X-Forwarded-Port. Default: the port in Addr.
 	PublicPort uint16
 
-	// ProxyProtocol requires a PROXY protocol header, version 1 or 2, at the start of each connection, and a peer within
-	// Config.TrustedProxies. All listeners of a socket must agree. Not for UDP.
+	// ProxyProtocol requires a PROXY protocol header, version 1 or 2, at the start of each connection, and a peer
+	// within Config.TrustedProxies. All listeners of a socket must agree. Not for UDP.
 	ProxyProtocol bool
 }
 
 // ServerTLS is how a listener terminates TLS. It accepts version 1.2 and later.
 type ServerTLS struct {
-	// Certificates are chosen by the server name that the client sends. If none covers the name, Config.GetCertificate is asked,
-	// and then the first is used. Among several that cover it, one that is valid now wins, then one with the exact name, then the
-	// earlier. They may be empty if HostCertificates or Config.GetCertificate is set.
+	// Certificates are chosen by the server name that the client sends. If none covers the name, Config.GetCertificate
+	// is asked, and then the first is used. Among several that cover it, one that is valid now wins, then one with the
+	// exact name, then the earlier. They may be empty if HostCertificates or Config.GetCertificate is set.
 	Certificates []tls.Certificate
 
-	// HostCertificates are bound to a host, "shop.example.com" or "*.example.com" for one label, and are served for no other,
-	// whatever names they have. A server name gets one of its own host's, chosen as above; the Certificates and
+	// HostCertificates are bound to a host, "shop.example.com" or "*.example.com" for one label, and are served for no
+	// other, whatever names they have. A server name gets one of its own host's, chosen as above; the Certificates and
 	// Config.GetCertificate come first only if none of these covers the name. Default: none.
 	HostCertificates map[string][]tls.Certificate
 
@@ -69,14 +71,16 @@ type ServerTLS struct {
 
 // Route says which HTTP requests it takes, what is checked and changed on the way, and who answers them.
 //
-// A request passes the steps in this order: Access up to InFlight, CORS preflight, MaxRequestBody, limits that need no consumer, the
-// rest of Access, Auth, the other limits, Fault, RequestHeaders and Rewrite, BufferRequestBody, Mirrors, the answer.
+// A request passes the steps in this order: Access up to InFlight, CORS preflight, MaxRequestBody, limits that need no
+// consumer, the rest of Access, Auth, the other limits, Fault, RequestHeaders and Rewrite, BufferRequestBody, Mirrors,
+// the answer.
 type Route struct {
-	Name      string   // required and unique; statistics, limits and upgraded connections follow it from one Routes to the next
+	// Required and unique; statistics, limits and upgraded connections follow it from one Routes to the next.
+	Name      string
 	Listeners []string // by name; default: all HTTP and HTTPS listeners
 
-	// Hosts are "shop.example.com", or "*.example.com" for one or more labels. Default: any. Routes with the exact host are tried
-	// first, then those with wildcards from the longest, then those without Hosts.
+	// Hosts are "shop.example.com", or "*.example.com" for one or more labels. Default: any. Routes with the exact host
+	// are tried first, then those with wildcards from the longest, then those without Hosts.
 	Hosts             []string
 	OneLabelWildcards bool    // "*" stands for exactly one label, as in an Ingress
 	Matches           []Match // the route takes a request that satisfies one of them; default: any request
@@ -101,12 +105,14 @@ type Route struct {
 	RateLimits []RateLimit
 	Quotas     []Quota
 
-	// Failover passes a request to another of the Backends, by their weights, if the chosen one has no usable endpoint or if the
-	// connections to all of them fail. By default such a backend's share gets 503, so that a dead canary shows.
+	// Failover passes a request to another of the Backends, by their weights, if the chosen one has no usable endpoint
+	// or if the connections to all of them fail. By default such a backend's share gets 503, so that a dead canary
+	// shows.
 	Failover bool
 
-	// Fallback gets a request, as one of the Backends would, for which the last of them that was chosen has no usable endpoint. Its
-	// Weight has no effect, and it starts no session. For Backends only. Default: such a request gets 503.
+	// Fallback gets a request, as one of the Backends would, for which the last of them that was chosen has no usable
+	// endpoint. Its Weight has no effect, and it starts no session. For Backends only. Default: such a request gets
+	// 503.
 	Fallback *Backend
 
 	ErrorPages *ErrorPages
@@ -115,13 +121,14 @@ type Route struct {
 	Retry    *Retry        // for Backends and Aggregate only; default: see [Retry]
 	Sticky   *StickyCookie // for Backends only
 
-	// MaxRequestBody and MaxResponseBody are in bytes; default: no limit, as bodies are streamed. A longer request gets 413. A
-	// longer response is replaced by 502 if it announces its length, and else cut off.
+	// MaxRequestBody and MaxResponseBody are in bytes; default: no limit, as bodies are streamed. A longer request gets
+	// 413. A longer response is replaced by 502 if it announces its length, and else cut off.
 	MaxRequestBody, MaxResponseBody int64
 
-	// BufferRequestBody is for backends that take a body without Content-Length for empty, as CGI, WSGI and PHP-FPM do. Such a body
-	// is gathered up to this many bytes, and sent with its length and without trailers; a longer one gets 411. What exceeds
-	// Limits.ReplayBytes waits in Config.TempDir. Bodies that have a length, and gRPC, are streamed. Default: all are streamed.
+	// BufferRequestBody is for backends that take a body without Content-Length for empty, as CGI, WSGI and PHP-FPM do.
+	// Such a body is gathered up to this many bytes, and sent with its length and without trailers; a longer one gets
+	// 411. What exceeds Limits.ReplayBytes waits in Config.TempDir. Bodies that have a length, and gRPC, are streamed.
+	// Default: all are streamed.
 	BufferRequestBody int64
 }
 
@@ -132,8 +139,8 @@ type StreamRoute struct {
 	Hosts     []string  // server names as in [Route], for TLS listeners only; default: any
 	Backends  []Backend // none: connections are closed
 
-	// ProxyProtocol is the version, 1 or 2, of a PROXY protocol header that tells the backend the client's address. Default: none.
-	// Not for UDP.
+	// ProxyProtocol is the version, 1 or 2, of a PROXY protocol header that tells the backend the client's address.
+	// Default: none. Not for UDP.
 	ProxyProtocol int
 
 	Idle time.Duration // without data in either direction; default: Limits.TunnelIdle, or Limits.UDPIdle

@@ -18,7 +18,8 @@ type headerSpelling struct{ canonical, spelt string }
 func checkHeaderSpellings(faults *validation.FieldErrors, spellings []string) {
 	for i, spelling := range spellings {
 		if name := http.CanonicalHeaderKey(spelling); !isToken(name) || isFramingHeader(name) || name == "Host" {
-			faults.Add(element("HeaderSpellings", i), "must be the name of a header, other than Host and those that frame a message")
+			faults.Add(element("HeaderSpellings", i),
+				"must be the name of a header, other than Host and those that frame a message")
 		}
 	}
 }
@@ -26,7 +27,9 @@ func checkHeaderSpellings(faults *validation.FieldErrors, spellings []string) {
 func newHeaderSpellings(spellings []string) (all headerSpellings) {
 	for _, spelt := range slices.Concat([]string{"SOAPAction"}, spellings) {
 		canonical := http.CanonicalHeaderKey(spelt)
-		all = append(slices.DeleteFunc(all, func(s headerSpelling) bool { return s.canonical == canonical }), headerSpelling{canonical, spelt})
+		all = append(slices.DeleteFunc(all, func(s headerSpelling) bool {
+			return s.canonical == canonical
+		}), headerSpelling{canonical, spelt})
 	}
 	return all
 }
@@ -63,7 +66,8 @@ func (all headerSpellings) writeHeader(w io.StringWriter, h http.Header) {
 
 var lineEndsAsSpaces = strings.NewReplacer("\n", " ", "\r", " ")
 
-// respell is for the header of a response. The canonical names stay without values, or the server would add its own Date.
+// respell is for the header of a response. The canonical names stay without values, or the server would add its own
+// Date.
 func (all headerSpellings) respell(h http.Header) {
 	for _, s := range all {
 		if values := h[s.canonical]; len(values) > 0 {

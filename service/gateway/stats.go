@@ -41,12 +41,14 @@ type Stats struct {
 type RouteStats struct {
 	Requests     uint64
 	ClientErrors uint64 // status 400 to 499
-	ServerErrors uint64 // status 500 to 599, the like in gRPC, responses that broke off, streams that reached no endpoint
+	// status 500 to 599, the like in gRPC, responses that broke off, streams that reached no endpoint.
+	ServerErrors uint64
 
 	BytesReceived, BytesSent uint64 // of bodies, from and to the client
 
-	// Duration is the sum over all. It starts again at 0 after 292 years, which 10,000 connections reach in 11 days. DurationBucket
-	// counts those that took at most so many seconds, from "0.001" to "+Inf", as in a Prometheus histogram.
+	// Duration is the sum over all. It starts again at 0 after 292 years, which 10,000 connections reach in 11 days.
+	// DurationBucket counts those that took at most so many seconds, from "0.001" to "+Inf", as in a Prometheus
+	// histogram.
 	Duration       time.Duration     `prom:"counter"`
 	DurationBucket map[string]uint64 `prom:"label=le"`
 }
@@ -61,13 +63,25 @@ type counters struct {
 func (g *Gateway) Stats() Stats {
 	c, routes := &g.counters, g.Routes()
 	s := Stats{
-		Ready: g.Ready(), Listeners: len(routes.listeners), Backends: routes.countUpstreams(), ConfiguredRoutes: routes.countRoutes(),
-		Reloads: c.reloads.Load(), Unmatched: c.unmatched.Load(),
-		Connections: g.clients.countOpen(), Accepted: g.clients.accepted.Load(), Dropped: g.clients.dropped.Load(),
-		HandshakesFailed: c.handshakesFailed.Load(), InFlight: int(c.inFlight.Load()), Tunnels: int(c.tunnels.Load()),
-		Retries: c.retries.Load(), RetriesDenied: c.retriesDenied.Load(), Ejections: c.ejections.Load(),
-		Mirrored: c.mirrored.Load(), MirrorsDropped: c.mirrorsDropped.Load(), QuotaErrors: c.counterErrors.Load(),
-		Routes: map[string]RouteStats{},
+		Ready:            g.Ready(),
+		Listeners:        len(routes.listeners),
+		Backends:         routes.countUpstreams(),
+		ConfiguredRoutes: routes.countRoutes(),
+		Reloads:          c.reloads.Load(),
+		Unmatched:        c.unmatched.Load(),
+		Connections:      g.clients.countOpen(),
+		Accepted:         g.clients.accepted.Load(),
+		Dropped:          g.clients.dropped.Load(),
+		HandshakesFailed: c.handshakesFailed.Load(),
+		InFlight:         int(c.inFlight.Load()),
+		Tunnels:          int(c.tunnels.Load()),
+		Retries:          c.retries.Load(),
+		RetriesDenied:    c.retriesDenied.Load(),
+		Ejections:        c.ejections.Load(),
+		Mirrored:         c.mirrored.Load(),
+		MirrorsDropped:   c.mirrorsDropped.Load(),
+		QuotaErrors:      c.counterErrors.Load(),
+		Routes:           map[string]RouteStats{},
 	}
 	g.mu.Lock()
 	s.Services, s.RefusedServices = len(g.services), g.rejected.Len()
@@ -107,8 +121,12 @@ func (s *routeState) countOutcome(o outcome) {
 
 func (s *routeState) readStats() RouteStats {
 	stats := RouteStats{
-		ClientErrors: s.clientErrors.Load(), ServerErrors: s.serverErrors.Load(), BytesReceived: s.received.Load(), BytesSent: s.sent.Load(),
-		Duration: time.Duration(s.duration.Load() & math.MaxInt64), DurationBucket: make(map[string]uint64, len(s.buckets)),
+		ClientErrors:   s.clientErrors.Load(),
+		ServerErrors:   s.serverErrors.Load(),
+		BytesReceived:  s.received.Load(),
+		BytesSent:      s.sent.Load(),
+		Duration:       time.Duration(s.duration.Load() & math.MaxInt64),
+		DurationBucket: make(map[string]uint64, len(s.buckets)),
 	}
 	for i := range s.buckets {
 		bound := "+Inf"

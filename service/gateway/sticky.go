@@ -11,8 +11,9 @@ import (
 	"time"
 )
 
-// StickyCookie keeps a client with one endpoint, and so with one backend of a split, for as long as that endpoint is usable. Changes
-// of other endpoints and of the routes do not move it. The cookie holds a keyed hash of the address; see Config.CookieKey.
+// StickyCookie keeps a client with one endpoint, and so with one backend of a split, for as long as that endpoint is
+// usable. Changes of other endpoints and of the routes do not move it. The cookie holds a keyed hash of the address;
+// see Config.CookieKey.
 type StickyCookie struct {
 	Name       string        // default "gateway-session"; routes to different backends of one host need different names
 	Lifetime   time.Duration // from the first request; default: no limit
@@ -54,8 +55,8 @@ func stickyToken(key []byte, addr string) string {
 	return hex.EncodeToString(mac.Sum(nil)[:12])
 }
 
-// findSession returns the backend and endpoint that the request's cookie names, if they are still usable. The cookie's expiry is
-// not signed: a client that extends it gains nothing that it could not get by asking again.
+// findSession returns the backend and endpoint that the request's cookie names, if they are still usable. The cookie's
+// expiry is not signed: a client that extends it gains nothing that it could not get by asking again.
 func (s *StickyCookie) findSession(x *exchange) (*backend, *endpoint) {
 	value, found := cookieValue(x.request.Header, s.Name)
 	token, expiry, _ := strings.Cut(value, ".")
@@ -89,13 +90,14 @@ func (s *StickyCookie) startSession(x *exchange, e *endpoint) string {
 	return cookie.String()
 }
 
-// misreadsSameSiteNone is true for Chrome 51 to 66, which drops such a cookie, and for iOS 12 and the Safari of macOS 10.14, which
-// take it as Strict. They all send a cookie without the attribute to any site.
+// misreadsSameSiteNone is true for Chrome 51 to 66, which drops such a cookie, and for iOS 12 and the Safari of macOS
+// 10.14, which take it as Strict. They all send a cookie without the attribute to any site.
 func misreadsSameSiteNone(userAgent string) bool {
 	if _, version, isChrome := strings.Cut(userAgent, "Chrome/"); isChrome {
 		major, _, _ := strings.Cut(version, ".")
 		n, _ := strconv.Atoi(major)
 		return n >= 51 && n <= 66
 	}
-	return strings.Contains(userAgent, " OS 12_") || strings.Contains(userAgent, "Mac OS X 10_14") && strings.Contains(userAgent, "Safari/")
+	return strings.Contains(userAgent, " OS 12_") ||
+		strings.Contains(userAgent, "Mac OS X 10_14") && strings.Contains(userAgent, "Safari/")
 }

@@ -24,12 +24,15 @@ func TestSessionStaysWithItsEndpointWhateverElseChanges(t *testing.T) {
 		names := []string{"a", "b", "c", "d"}
 		addrs, cfg := l.startNamed(names...), gateway.Config{CookieKey: []byte("sixteen or more bytes")}
 		sticky := func(backends ...gateway.Backend) gateway.Spec {
-			return gateway.Spec{Routes: []gateway.Route{{Name: "r", Backends: backends, Sticky: &gateway.StickyCookie{}}}}
+			return gateway.Spec{
+				Routes: []gateway.Route{{Name: "r", Backends: backends, Sticky: &gateway.StickyCookie{}}},
+			}
 		}
 		l.open(cfg, sticky(gateway.Backend{Addrs: addrs[:2]}, gateway.Backend{Addrs: addrs[2:]}))
 		first := l.get("/")
 		session, own := sessionOf(l, first), slices.Index(names, first.text)
-		expect(l, "attributes", strings.SplitN(first.Header.Get("Set-Cookie"), ";", 2)[1], " Path=/; HttpOnly; SameSite=Lax")
+		expect(l, "attributes", strings.SplitN(first.Header.Get("Set-Cookie"), ";", 2)[1],
+			" Path=/; HttpOnly; SameSite=Lax")
 		expect(l, "same endpoint", l.tallyVerdicts(30, "/", session)[first.text], 30)
 		expectHeaders(l, l.get("/", session).Header, "Set-Cookie: ")
 
@@ -65,7 +68,11 @@ func TestSessionMovesWhenItsEndpointRefuses(t *testing.T) {
 
 func TestSessionEndsWithItsLifetime(t *testing.T) {
 	inLab(t, func(l *lab) {
-		l.serve(gateway.Route{Name: "r", Backends: to(l.startNamed("a")...), Sticky: &gateway.StickyCookie{Name: "s", Lifetime: time.Minute, Persistent: true}})
+		l.serve(gateway.Route{
+			Name:     "r",
+			Backends: to(l.startNamed("a")...),
+			Sticky:   &gateway.StickyCookie{Name: "s", Lifetime: time.Minute, Persistent: true},
+		})
 		first := l.get("/")
 		session := sessionOf(l, first)
 		expect(l, "Max-Age", first.Cookies()[0].MaxAge, 60)

@@ -25,7 +25,9 @@ type stream struct {
 }
 
 // connect finds the route and connects to an endpoint, which the caller releases. greeting returns what is sent first.
-func (s *stream) connect(routes *snapshot, l *listener, greeting func(*route) []byte) (*route, *endpoint, *upgradedConn, *refusal) {
+func (s *stream) connect(
+	routes *snapshot, l *listener, greeting func(*route) []byte,
+) (*route, *endpoint, *upgradedConn, *refusal) {
 	m := l.table.findRoute(nil, s.serverName, "")
 	if m == nil {
 		return nil, nil, nil, errNoRoute
@@ -67,9 +69,16 @@ func (g *Gateway) relayStream(routes *snapshot, l *listener, c *clientConn, conn
 		return
 	}
 	s := &stream{
-		gateway: g, protocol: l.protocol, listener: l.name, client: parseAddr(c.remote.String()), serverName: c.serverName, start: time.Now(),
+		gateway:    g,
+		protocol:   l.protocol,
+		listener:   l.name,
+		client:     parseAddr(c.remote.String()),
+		serverName: c.serverName,
+		start:      time.Now(),
 	}
-	r, e, backend, refused := s.connect(routes, l, func(r *route) []byte { return formatProxyHeader(r.proxyProtocol, c) })
+	r, e, backend, refused := s.connect(routes, l, func(r *route) []byte {
+		return formatProxyHeader(r.proxyProtocol, c)
+	})
 	if refused != nil {
 		c.Close()
 		s.record(outcome{failed: true}, refused.reason)

@@ -21,7 +21,10 @@ func echoWire(w *wire) { io.Copy(w.Conn, w.in) }
 
 func tcpOn5432(route gateway.StreamRoute) gateway.Spec {
 	route.Name = "db"
-	return gateway.Spec{Listeners: []gateway.Listener{{Addr: ":5432", Protocol: gateway.TCP}}, Streams: []gateway.StreamRoute{route}}
+	return gateway.Spec{
+		Listeners: []gateway.Listener{{Addr: ":5432", Protocol: gateway.TCP}},
+		Streams:   []gateway.StreamRoute{route},
+	}
 }
 
 func TestTCPPassesHalfCloseBothWays(t *testing.T) {
@@ -35,7 +38,8 @@ func TestTCPPassesHalfCloseBothWays(t *testing.T) {
 		greeting := l.startWireBackend("greeting", func(w *wire) { heard <- w.say("hello").closeWrite().hearAll() })
 		l.open(gateway.Config{}, tcpOn5432(gateway.StreamRoute{Backends: to(l.closedAddr("dead"), counting)}))
 		for _, size := range []int{0, 1023, 1024, 1 << 20} {
-			expect(l, "answer after the client's end", l.dialWire("5432").say(strings.Repeat("x", size)).closeWrite().hearAll(), fmt.Sprint(size))
+			expect(l, "answer after the client's end",
+				l.dialWire("5432").say(strings.Repeat("x", size)).closeWrite().hearAll(), fmt.Sprint(size))
 		}
 		l.setSpec(tcpOn5432(gateway.StreamRoute{Backends: to(greeting)}))
 		w := l.dialWire("5432")
@@ -44,14 +48,18 @@ func TestTCPPassesHalfCloseBothWays(t *testing.T) {
 		expect(l, "after the backend's end", <-heard, "still heard")
 		stats := l.settledStats()
 		db := stats.Routes["db"]
-		expect(l, "open, ended, bytes in, bytes out", fmt.Sprint(stats.Tunnels+stats.Connections, db.Requests, db.BytesReceived, db.BytesSent),
+		expect(l, "open, ended, bytes in, bytes out",
+			fmt.Sprint(stats.Tunnels+stats.Connections, db.Requests, db.BytesReceived, db.BytesSent),
 			fmt.Sprint(0, 5, 1023+1024+1<<20+11, 21))
 	})
 }
 
 func TestTCPEndsWhenIdleOrWithoutABackend(t *testing.T) {
 	inLab(t, func(l *lab) {
-		l.open(gateway.Config{}, tcpOn5432(gateway.StreamRoute{Backends: to(l.startWireBackend("echo", echoWire)), Idle: time.Minute}))
+		l.open(gateway.Config{}, tcpOn5432(gateway.StreamRoute{
+			Backends: to(l.startWireBackend("echo", echoWire)),
+			Idle:     time.Minute,
+		}))
 		w := l.dialWire("5432")
 		for range 5 {
 			time.Sleep(59 * time.Second)
@@ -77,13 +85,19 @@ func TestTLSIsPassedThroughOrTerminatedByServerName(t *testing.T) {
 	inLab(t, func(l *lab) {
 		ours, theirs := newTestAuthority("ours"), newTestAuthority("theirs")
 		secure := func(host string) []gateway.Backend {
-			config := &tls.Config{Certificates: []tls.Certificate{theirs.issueFor("*.raw.test")}, NextProtos: []string{"own"}}
-			return to(l.startWireBackend(host, func(w *wire) { echoWire(newWire(tls.Server(w.Conn, config)).say(host)) }))
+			config := &tls.Config{
+				Certificates: []tls.Certificate{theirs.issueFor("*.raw.test")},
+				NextProtos:   []string{"own"},
+			}
+			return to(l.startWireBackend(host, func(w *wire) {
+				echoWire(newWire(tls.Server(w.Conn, config)).say(host))
+			}))
 		}
 		plain := l.startWireBackend("plain", func(w *wire) { w.say("got " + w.hearAll()) })
 		l.open(gateway.Config{}, gateway.Spec{
 			Listeners: []gateway.Listener{
-				{Name: "raw", Addr: ":443", Protocol: gateway.TLS, Host: "*.raw.test"}, httpsOn443("web.test", ours.serverFor("web.test")),
+				{Name: "raw", Addr: ":443", Protocol: gateway.TLS, Host: "*.raw.test"},
+				httpsOn443("web.test", ours.serverFor("web.test")),
 				{Name: "ended", Addr: ":443", Protocol: gateway.TLS, Host: "db.test", TLS: ours.serverFor("db.test")},
 			},
 			Routes: []gateway.Route{{Name: "web", Backends: to(l.startNamed("web")...)}},
@@ -98,15 +112,23 @@ func TestTLSIsPassedThroughOrTerminatedByServerName(t *testing.T) {
 			longHello = append(longHello, strings.Repeat("x", 200))
 		}
 		for _, host := range []string{"a", "b"} {
-			w := l.dialTLSWire(&tls.Config{ServerName: host + ".raw.test", RootCAs: theirs.Pool(), NextProtos: longHello})
+			w := l.dialTLSWire(&tls.Config{
+				ServerName: host + ".raw.test",
+				RootCAs:    theirs.Pool(),
+				NextProtos: longHello,
+			})
 			time.Sleep(time.Second)
 			expect(l, "protocol", w.tlsState().NegotiatedProtocol, "own")
 			time.Sleep(time.Minute) // beyond Limits.Handshake
 			expect(l, "passed through", w.say("!").hearBytes(2), host+"!")
 		}
 		expect(l, "without a route", l.servedName("c.raw.test")+l.servedName("other.test")+l.servedName(""), "")
-		expect(l, "terminated", l.dialTLSWire(&tls.Config{ServerName: "db.test", RootCAs: ours.Pool()}).say("query").closeWrite().hearAll(), "got query")
-		expect(l, "HTTPS beside them", l.dialTLSWire(&tls.Config{ServerName: "web.test", RootCAs: ours.Pool()}).askHost("web.test").text, "web")
+		expect(l, "terminated", l.dialTLSWire(&tls.Config{
+			ServerName: "db.test",
+			RootCAs:    ours.Pool(),
+		}).say("query").closeWrite().hearAll(), "got query")
+		expect(l, "HTTPS beside them",
+			l.dialTLSWire(&tls.Config{ServerName: "web.test", RootCAs: ours.Pool()}).askHost("web.test").text, "web")
 		expect(l, "unmatched", l.settledStats().Unmatched, 3)
 	})
 }

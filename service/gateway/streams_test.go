@@ -64,7 +64,8 @@ func TestLeavingAnAnsweredStreamIsNoRapidReset(t *testing.T) {
 func TestSlowReaderCostsOneWindow(t *testing.T) {
 	inLab(t, func(l *lab) {
 		var source endlessBody
-		l.serve(routeMakerFor(gateway.HTTP2)(gateway.Route{}, l.startBackend("a", func(w http.ResponseWriter, _ *http.Request) { io.Copy(w, &source) })))
+		l.serve(routeMakerFor(gateway.HTTP2)(gateway.Route{},
+			l.startBackend("a", func(w http.ResponseWriter, _ *http.Request) { io.Copy(w, &source) })))
 		l.dialFrames().sendGet(1, "/")
 		time.Sleep(time.Second)
 		if taken := source.Load(); taken < 256<<10 || taken > 512<<10 {

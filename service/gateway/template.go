@@ -12,15 +12,19 @@ import (
 	"strings"
 )
 
-// Template is a text with variables, written $name or ${name}, that are replaced for each request. Their names are nginx's:
+// Template is a text with variables, written $name or ${name}, that are replaced for each request. Their names are
+// nginx's:
 //
 //   - $1 to $9: the groups of the Match.Pattern that has matched; empty if there is no such group
-//   - $scheme, $host (without port), $http_host (as sent), $request_method, $remote_addr (behind trusted proxies), $request_id
+//   - $scheme, $host (without port), $http_host (as sent), $request_method, $remote_addr (behind trusted proxies),
+//     $request_id
 //   - $request_uri: path and query as sent; $escaped_request_uri: the same as a value in a query; $uri: the path alone
 //   - $args: the query; $is_args: "?" if there is one; $more_args: "&" and the query if there is one
-//   - $arg_NAME, $http_NAME (with "_" for "-") and $cookie_NAME: a query parameter, header or cookie; empty if it is missing
-//   - $ssl_client_verify: "SUCCESS", "NONE", or "FAILED:" and a reason; $ssl_client_s_dn, $ssl_client_i_dn: subject and issuer of the
-//     client's certificate, verified or not; $ssl_client_escaped_cert: that certificate as percent-encoded PEM
+//   - $arg_NAME, $http_NAME (with "_" for "-") and $cookie_NAME: a query parameter, header or cookie; empty if it is
+//     missing
+//   - $ssl_client_verify: "SUCCESS", "NONE", or "FAILED:" and a reason; $ssl_client_s_dn, $ssl_client_i_dn: subject and
+//     issuer of the client's certificate, verified or not; $ssl_client_escaped_cert: that certificate as
+//     percent-encoded PEM
 //
 // Values are percent-encoded where they would otherwise change the structure of a URL or header.
 type Template string
@@ -102,7 +106,8 @@ func (t Template) cutVariable() (text, name string, rest Template, found bool) {
 	case '0' <= after[0] && after[0] <= '9':
 		end = 1
 	default:
-		end = len(after) - len(strings.TrimLeft(after, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_"))
+		end = len(after) -
+			len(strings.TrimLeft(after, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_"))
 	}
 	return text, after[:end], Template(after[end:]), found
 }
@@ -125,8 +130,8 @@ func (c *compiler) checkURLTemplate(field string, t Template) {
 	}
 }
 
-// TemplateHeaders are headers to set in a request, by name. One whose value comes out empty is removed, and so is any that has "_"
-// or "." for a "-" in one of these names.
+// TemplateHeaders are headers to set in a request, by name. One whose value comes out empty is removed, and so is any
+// that has "_" or "." for a "-" in one of these names.
 type TemplateHeaders map[string]Template
 
 // compileTemplateHeaders returns a copy with canonical names.
@@ -200,7 +205,8 @@ func escapePath(s string) string {
 	return escaped.String()
 }
 
-// decodePath returns a raw or normal path as a Match.Pattern sees it. The final line feed goes, as PCRE's "$" overlooks it.
+// decodePath returns a raw or normal path as a Match.Pattern sees it. The final line feed goes, as PCRE's "$" overlooks
+// it.
 func decodePath(path string) string {
 	if plain, err := url.PathUnescape(path); err == nil {
 		path = plain

@@ -4,8 +4,8 @@ import (
 	"hash/maphash"
 )
 
-// textMap is a map from strings that only grows. A lookup waits for one cache line, where Go's map waits for several in a row; with
-// 10,000 hosts that is most of the time of a match. The zero value is empty.
+// textMap is a map from strings that only grows. A lookup waits for one cache line, where Go's map waits for several in
+// a row; with 10,000 hosts that is most of the time of a match. The zero value is empty.
 type textMap[T any] struct {
 	slots []textSlot[T] // probed in turn from the hash; at most two thirds are used
 	used  int

@@ -24,15 +24,24 @@ func TestRaisingOneTimeoutLowersNoOther(t *testing.T) {
 		{gateway.Timeouts{Tunnel: time.Second}, time.Minute, time.Second},
 	} {
 		inLab(t, func(l *lab) {
-			l.serve(gateway.Route{Name: "all", Timeouts: c.timeouts, GRPCWeb: true, Backends: to(l.startBackend("silent", func(w http.ResponseWriter, r *http.Request) {
-				if r.URL.Path == "/socket" {
-					echoWebSocket.ServeHTTP(w, r)
-				} else {
-					l.hangUntilEnd(w, r)
-				}
-			}))})
+			l.serve(gateway.Route{
+				Name:     "all",
+				Timeouts: c.timeouts,
+				GRPCWeb:  true,
+				Backends: to(l.startBackend("silent", func(w http.ResponseWriter, r *http.Request) {
+					if r.URL.Path == "/socket" {
+						echoWebSocket.ServeHTTP(w, r)
+					} else {
+						l.hangUntilEnd(w, r)
+					}
+				})),
+			})
 			l.useH2C()
-			for contentType, want := range map[string]time.Duration{"text/plain": c.request, "application/grpc": c.tunnel, "application/grpc-web": c.tunnel} {
+			for contentType, want := range map[string]time.Duration{
+				"text/plain":           c.request,
+				"application/grpc":     c.tunnel,
+				"application/grpc-web": c.tunnel,
+			} {
 				start := time.Now()
 				l.send("POST", "/", "", "Content-Type: "+contentType)
 				l.expectElapsed(fmt.Sprint(c.timeouts, " the end of ", contentType), start, want)
@@ -46,10 +55,15 @@ func TestRaisingOneTimeoutLowersNoOther(t *testing.T) {
 
 func TestTimeoutsCanBeLifted(t *testing.T) {
 	const never = gateway.NoTimeout
-	for limit, timeouts := range map[time.Duration]gateway.Timeouts{0: {Request: never, Backend: never, Idle: never}, never: {}} {
+	for limit, timeouts := range map[time.Duration]gateway.Timeouts{
+		0:     {Request: never, Backend: never, Idle: never},
+		never: {},
+	} {
 		inLab(t, func(l *lab) {
 			l.open(gateway.Config{Limits: gateway.Limits{Idle: limit}}, gateway.Spec{Routes: []gateway.Route{{
-				Name: "all", Timeouts: timeouts, Backends: to(l.startBackend("slow", func(w http.ResponseWriter, r *http.Request) {
+				Name:     "all",
+				Timeouts: timeouts,
+				Backends: to(l.startBackend("slow", func(w http.ResponseWriter, r *http.Request) {
 					time.Sleep(1000 * time.Hour)
 					echoRequestBody(w, r)
 				})),

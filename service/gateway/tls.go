@@ -23,8 +23,8 @@ type BackendTLS struct {
 
 	Certificate *tls.Certificate // the gateway's own, for mutual TLS; default: none
 
-	// InsecureSkipVerify accepts any certificate, so whoever can answer at an endpoint's address can read and change the traffic.
-	// It cannot be combined with RootCAs or SubjectAltNames. Default: the certificate is verified.
+	// InsecureSkipVerify accepts any certificate, so whoever can answer at an endpoint's address can read and change
+	// the traffic. It cannot be combined with RootCAs or SubjectAltNames. Default: the certificate is verified.
 	InsecureSkipVerify bool
 }
 
@@ -50,7 +50,8 @@ func (c *compiler) compileServerTLS(spec *ServerTLS, protocol Protocol) *serverT
 		}
 		return s
 	}
-	s.config.ClientCAs, s.config.ClientAuth = c.parseAuthorities("ClientCAs", spec.ClientCAs), tls.RequireAndVerifyClientCert
+	s.config.ClientCAs = c.parseAuthorities("ClientCAs", spec.ClientCAs)
+	s.config.ClientAuth = tls.RequireAndVerifyClientCert
 	if spec.ClientOptional {
 		s.config.ClientAuth = tls.RequestClientCert
 	}
@@ -91,7 +92,9 @@ func (c *compiler) parseAuthorities(path string, pem []byte) *x509.CertPool {
 const acmeProtocol = "acme-tls/1"
 
 // configFor returns the configuration for one handshake. ask is Config.GetCertificate.
-func (s *serverTLS) configFor(hello *tls.ClientHelloInfo, ask func(*tls.ClientHelloInfo) (*tls.Certificate, error)) *tls.Config {
+func (s *serverTLS) configFor(
+	hello *tls.ClientHelloInfo, ask func(*tls.ClientHelloInfo) (*tls.Certificate, error),
+) *tls.Config {
 	if ask != nil && slices.Equal(hello.SupportedProtos, []string{acmeProtocol}) {
 		// The authority has no client certificate. The connection carries nothing: see isACMEChallenge.
 		return &tls.Config{MinVersion: tls.VersionTLS12, NextProtos: []string{acmeProtocol}, GetCertificate: ask}
@@ -138,7 +141,11 @@ func (c *compiler) compileBackendTLS(spec *BackendTLS) *backendTLS {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "TLS", noIndex)
-	config := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: spec.ServerName, RootCAs: c.parseAuthorities("RootCAs", spec.RootCAs)}
+	config := &tls.Config{
+		MinVersion: tls.VersionTLS12,
+		ServerName: spec.ServerName,
+		RootCAs:    c.parseAuthorities("RootCAs", spec.RootCAs),
+	}
 	if spec.ServerName != "" && !isHostName(strings.ToLower(spec.ServerName)) {
 		c.Add("ServerName", "must be a host name")
 	}
@@ -147,7 +154,8 @@ func (c *compiler) compileBackendTLS(spec *BackendTLS) *backendTLS {
 		c.Add("InsecureSkipVerify", "cannot be combined with RootCAs or SubjectAltNames")
 	}
 	id := sha256.New()
-	fmt.Fprintf(id, "%q %q %x %t", spec.ServerName, spec.SubjectAltNames, sha256.Sum256(spec.RootCAs), spec.InsecureSkipVerify)
+	fmt.Fprintf(id, "%q %q %x %t",
+		spec.ServerName, spec.SubjectAltNames, sha256.Sum256(spec.RootCAs), spec.InsecureSkipVerify)
 	if spec.Certificate != nil {
 		cert := *spec.Certificate
 		c.checkCertificate("Certificate", &cert)
@@ -172,7 +180,9 @@ func verifyAltNames(chain []*x509.Certificate, roots *x509.CertPool, names []str
 		return err
 	}
 	for _, name := range names {
-		if chain[0].VerifyHostname(name) == nil || slices.ContainsFunc(chain[0].URIs, func(u *url.URL) bool { return u.String() == name }) {
+		if chain[0].VerifyHostname(name) == nil || slices.ContainsFunc(chain[0].URIs, func(u *url.URL) bool {
+			return u.String() == name
+		}) {
 			return nil
 		}
 	}

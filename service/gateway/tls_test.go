@@ -34,7 +34,11 @@ func (w *wire) tlsState() tls.ConnectionState {
 
 // servedName returns the name in the certificate that a client gets, or "" if the handshake fails.
 func (l *lab) servedName(serverName string, protocols ...string) string {
-	state := l.dialTLSWire(&tls.Config{ServerName: serverName, InsecureSkipVerify: true, NextProtos: protocols}).tlsState()
+	state := l.dialTLSWire(&tls.Config{
+		ServerName:         serverName,
+		InsecureSkipVerify: true,
+		NextProtos:         protocols,
+	}).tlsState()
 	if !state.HandshakeComplete {
 		return ""
 	}
@@ -54,9 +58,11 @@ func TestCertificateIsChosenByServerNameAndReloaded(t *testing.T) {
 		old, renewed := newTestAuthority("old"), newTestAuthority("new")
 		spec := gateway.Spec{
 			Listeners: []gateway.Listener{httpsOn443("", old.serverFor("first.test", "*.shop.test", "api.shop.test"))},
-			Routes: []gateway.Route{{Name: "all", Backends: to(l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
-				fmt.Fprint(w, r.Header["X-Forwarded-Proto"], r.Header["X-Forwarded-Port"])
-			}))}},
+			Routes: []gateway.Route{
+				{Name: "all", Backends: to(l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
+					fmt.Fprint(w, r.Header["X-Forwarded-Proto"], r.Header["X-Forwarded-Port"])
+				}))},
+			},
 		}
 		l.open(gateway.Config{}, spec)
 		for asked, want := range map[string]string{
@@ -65,16 +71,24 @@ func TestCertificateIsChosenByServerNameAndReloaded(t *testing.T) {
 		} {
 			expect(l, "certificate for "+asked, l.servedName(asked), want)
 		}
-		l.clientTransport().TLSClientConfig, l.clientTransport().ForceAttemptHTTP2 = &tls.Config{RootCAs: old.Pool()}, true
+		l.clientTransport().TLSClientConfig, l.clientTransport().ForceAttemptHTTP2 =
+			&tls.Config{RootCAs: old.Pool()}, true
 		got := l.get("https://api.shop.test/")
 		expect(l, "request", got.Proto+got.text, "HTTP/2.0[https] [443]")
 
 		spec.Listeners[0].TLS = renewed.serverFor("api.shop.test")
 		l.setSpec(spec)
 		expect(l, "on the old connection", l.get("https://api.shop.test/").StatusCode, http.StatusOK)
-		expect(l, "on a new one", l.dialTLSWire(&tls.Config{ServerName: "api.shop.test", RootCAs: renewed.Pool()}).askHost("api.shop.test").StatusCode, 200)
+		expect(l, "on a new one", l.dialTLSWire(&tls.Config{
+			ServerName: "api.shop.test",
+			RootCAs:    renewed.Pool(),
+		}).askHost("api.shop.test").StatusCode, 200)
 
-		ancient := l.dialTLSWire(&tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11})
+		ancient := l.dialTLSWire(&tls.Config{
+			InsecureSkipVerify: true,
+			MinVersion:         tls.VersionTLS10,
+			MaxVersion:         tls.VersionTLS11,
+		})
 		expect(l, "TLS 1.1", ancient.tlsState().HandshakeComplete, false)
 		expect(l, "plain HTTP", l.dialWire("443").askHost("a").StatusCode, http.StatusBadRequest)
 		expect(l, "failed handshakes", l.settledStats().HandshakesFailed, 2)
@@ -98,8 +112,16 @@ func TestGetCertificateServesOtherNamesAndACME(t *testing.T) {
 			return new(authority.issueFor("managed.test")), nil
 		}
 		routes := []gateway.Route{{Name: "all", Backends: to(l.startNamed("a")...)}}
-		l.open(gateway.Config{GetCertificate: get}, gateway.Spec{Listeners: []gateway.Listener{httpsOn443("", guarded)}, Routes: routes})
-		for asked, want := range map[string]string{"own.test": "own.test", "panic.test": "", "new.test": "managed.test", "unknown.test": "own.test"} {
+		l.open(gateway.Config{GetCertificate: get}, gateway.Spec{
+			Listeners: []gateway.Listener{httpsOn443("", guarded)},
+			Routes:    routes,
+		})
+		for asked, want := range map[string]string{
+			"own.test":     "own.test",
+			"panic.test":   "",
+			"new.test":     "managed.test",
+			"unknown.test": "own.test",
+		} {
 			expect(l, "certificate for "+asked, l.servedName(asked), want)
 		}
 		expect(l, "challenge", l.servedName("own.test", "acme-tls/1"), "challenge.test")
@@ -114,7 +136,8 @@ func TestGetCertificateServesOtherNamesAndACME(t *testing.T) {
 		expect(l, "a stream that does so", l.dialTLSWire(challenge).askHost("own.test").StatusCode, 0)
 
 		l.setSpec(gateway.Spec{Listeners: []gateway.Listener{httpsOn443("", &gateway.ServerTLS{})}, Routes: routes})
-		expect(l, "without own certificates", l.servedName("new.test")+","+l.servedName("unknown.test"), "managed.test,")
+		expect(l, "without own certificates",
+			l.servedName("new.test")+","+l.servedName("unknown.test"), "managed.test,")
 	})
 }
 
@@ -124,22 +147,35 @@ func TestMutualTLSWithClients(t *testing.T) {
 			ours, theirs := newTestAuthority("ours"), newTestAuthority("theirs")
 			alice, mallory := ours.issueFor("alice"), theirs.issueFor("alice")
 			guardedBy := func(a testAuthority, isOptional bool) *gateway.ServerTLS {
-				return &gateway.ServerTLS{Certificates: []tls.Certificate{ours.issueFor("*.a.test")}, ClientCAs: a.pem, ClientOptional: isOptional}
+				return &gateway.ServerTLS{
+					Certificates:   []tls.Certificate{ours.issueFor("*.a.test")},
+					ClientCAs:      a.pem,
+					ClientOptional: isOptional,
+				}
 			}
 			spec := gateway.Spec{
 				Listeners: []gateway.Listener{
-					httpsOn443("strict.a.test", guardedBy(ours, false)), httpsOn443("optional.a.test", guardedBy(ours, true)),
-					httpsOn443("other.a.test", guardedBy(theirs, false)), httpsOn443("open.a.test", ours.serverFor("*.a.test")),
+					httpsOn443("strict.a.test", guardedBy(ours, false)),
+					httpsOn443("optional.a.test", guardedBy(ours, true)),
+					httpsOn443("other.a.test", guardedBy(theirs, false)),
+					httpsOn443("open.a.test", ours.serverFor("*.a.test")),
 				},
-				Routes: []gateway.Route{{Name: "all", Backends: to(l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
-					io.WriteString(w, r.Header.Get(gateway.HeaderClientCert))
-				}))}},
+				Routes: []gateway.Route{
+					{Name: "all", Backends: to(l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
+						io.WriteString(w, r.Header.Get(gateway.HeaderClientCert))
+					}))},
+				},
 			}
 			l.open(gateway.Config{}, spec)
 			dial := func(name string, cert tls.Certificate, sessions tls.ClientSessionCache) *wire {
 				return l.dialTLSWire(&tls.Config{
-					ServerName: name + ".a.test", RootCAs: ours.Pool(), MaxVersion: version, ClientSessionCache: sessions,
-					GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &cert, nil },
+					ServerName:         name + ".a.test",
+					RootCAs:            ours.Pool(),
+					MaxVersion:         version,
+					ClientSessionCache: sessions,
+					GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+						return &cert, nil
+					},
 				})
 			}
 			asAlice := ":" + base64.StdEncoding.EncodeToString(alice.Certificate[0]) + ":"
@@ -149,8 +185,13 @@ func TestMutualTLSWithClients(t *testing.T) {
 				status int
 				header string
 			}{
-				{"strict", alice, 200, asAlice}, {"strict", mallory, 0, ""}, {"strict", tls.Certificate{}, 0, ""},
-				{"optional", alice, 200, asAlice}, {"optional", mallory, 200, ""}, {"optional", tls.Certificate{}, 200, ""}, {"open", alice, 200, ""},
+				{"strict", alice, 200, asAlice},
+				{"strict", mallory, 0, ""},
+				{"strict", tls.Certificate{}, 0, ""},
+				{"optional", alice, 200, asAlice},
+				{"optional", mallory, 200, ""},
+				{"optional", tls.Certificate{}, 200, ""},
+				{"open", alice, 200, ""},
 			} {
 				got := dial(c.name, c.cert, nil).askHost(c.name + ".a.test")
 				expect(l, fmt.Sprint("status ", i), got.StatusCode, c.status)
@@ -160,9 +201,11 @@ func TestMutualTLSWithClients(t *testing.T) {
 			}
 			for _, name := range []string{"open", "optional", "other"} {
 				session := &lastSession{}
-				expect(l, "Host of another listener", dial(name, mallory, session).askHost("strict.a.test").StatusCode, 421)
+				expect(l, "Host of another listener",
+					dial(name, mallory, session).askHost("strict.a.test").StatusCode, 421)
 				resumed := dial(name, mallory, session)
-				expect(l, "resumed at "+name, resumed.askHost(name+".a.test").StatusCode == 200 && resumed.tlsState().DidResume, true)
+				expect(l, "resumed at "+name, resumed.askHost(name+".a.test").StatusCode == 200 &&
+					resumed.tlsState().DidResume, true)
 				expect(l, "session of "+name, dial("strict", mallory, session).askHost("strict.a.test").StatusCode, 0)
 			}
 
@@ -187,9 +230,17 @@ func TestMisdirectedOnlyIfAnotherListenerFitsBetter(t *testing.T) {
 		server := newTestAuthority("ca").serverFor("*.a.test")
 		l.open(gateway.Config{}, gateway.Spec{
 			Listeners: []gateway.Listener{
-				httpsOn443("*.a.test", server), httpsOn443("own.a.test", server), {Name: "raw", Addr: ":443", Host: "raw.a.test", Protocol: gateway.TLS},
+				httpsOn443("*.a.test", server),
+				httpsOn443("own.a.test", server),
+				{Name: "raw", Addr: ":443", Host: "raw.a.test", Protocol: gateway.TLS},
 			},
-			Routes: []gateway.Route{{Name: "all", Hosts: []string{"one.a.test", "two.a.test", "own.a.test"}, Backends: to(l.startNamed("a")...)}},
+			Routes: []gateway.Route{
+				{
+					Name:     "all",
+					Hosts:    []string{"one.a.test", "two.a.test", "own.a.test"},
+					Backends: to(l.startNamed("a")...),
+				},
+			},
 		})
 		for serverName, statuses := range map[string]map[string]int{
 			"one.a.test": {"one.a.test": 200, "two.a.test:443": 200, "three.a.test": 404, "b.test": 404, "own.a.test": 421, "raw.a.test": 421},

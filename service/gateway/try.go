@@ -74,8 +74,8 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 	}
 	isUsualProtocol := c.upstream.usesHTTP2(&c.outbound) == c.upstream.usesHTTP2(&outbound{})
 	response, delivered, err := e.conns.roundTrip(a.ctx, &c.outbound)
-	// A backend that dies early in a short response can still be replaced. A long or slow one is not held back, and neither is
-	// one that may be waiting for more of the request.
+	// A backend that dies early in a short response can still be replaced. A long or slow one is not held back, and
+	// neither is one that may be waiting for more of the request.
 	a.Response = response
 	if err == nil && a.ContentLength > 0 && a.Body != http.NoBody && c.body.isComplete() {
 		err = a.readAheadInBody(c.watchdog, c.readAheadTime())
@@ -92,7 +92,8 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 		return tryResult{endpoint: e, answer: a, delivery: sent}
 	}
 	refused := a.refusalOfError(err)
-	// Clients must not be able to eject endpoints: by stalling an upload, or by asking for a protocol that these never had.
+	// Clients must not be able to eject endpoints: by stalling an upload, or by asking for a protocol that these never
+	// had.
 	isClientsFault := refused.status == http.StatusGatewayTimeout && !c.body.isComplete() ||
 		!isUsualProtocol && !e.speaksBoth.Load() && !isDialError(err)
 	if (delivered == notSent || delivered == sent) && !isClientsFault {
@@ -102,8 +103,8 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 	return tryResult{endpoint: e, refused: refused, delivery: delivered}
 }
 
-// mayReplaceSilentEndpoint reports whether the idle timeout ends only the try. That is granted once, because a request that is slow
-// everywhere would otherwise keep every endpoint busy in turn.
+// mayReplaceSilentEndpoint reports whether the idle timeout ends only the try. That is granted once, because a request
+// that is slow everywhere would otherwise keep every endpoint busy in turn.
 func (c *call) mayReplaceSilentEndpoint() bool {
 	tiers := c.upstream.usable.Load().tiers
 	hasOthers := len(tiers) > 1 || len(tiers) == 1 && len(tiers[0].members) > 1
@@ -140,7 +141,8 @@ func (a *answer) blameEndpoint(refused *refusal) {
 	}
 }
 
-// refusalOfBodyError is for a response that has begun. A timeout then may well be the fault of a client that does not read.
+// refusalOfBodyError is for a response that has begun. A timeout then may well be the fault of a client that does not
+// read.
 func (a *answer) refusalOfBodyError(err error) *refusal {
 	refused := a.refusalOfError(err)
 	if a.ctx.Err() == nil {
@@ -154,8 +156,8 @@ func isConnectionError(err error) bool {
 	return isNetError || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, net.ErrClosed)
 }
 
-// readAheadTime is how long the beginning of a response is held back at most. It is short unless the route has asked that a slow try
-// be replaced.
+// readAheadTime is how long the beginning of a response is held back at most. It is short unless the route has asked
+// that a slow try be replaced.
 func (c *call) readAheadTime() time.Duration {
 	if c.isHedged() || c.timeout > 0 && c.isIdempotent() && c.body.canReplay() {
 		return longestTimeout

@@ -37,8 +37,8 @@ type upgradedConn struct {
 
 func (c *upgradedConn) Close() error { return c.socket.Close() }
 
-// startTunnel returns at once. The tunnel is closed Limits.Drain after its endpoint has gone or one of owners has ended. ended is
-// called last, with the reason if the gateway has closed it.
+// startTunnel returns at once. The tunnel is closed Limits.Drain after its endpoint has gone or one of owners has
+// ended. ended is called last, with the reason if the gateway has closed it.
 func (g *Gateway) startTunnel(t *tunnel, ended func(reason string), owners ...context.Context) {
 	g.counters.tunnels.Add(1)
 	t.mu.Lock()
@@ -69,7 +69,8 @@ func (g *Gateway) startTunnel(t *tunnel, ended func(reason string), owners ...co
 // idleBufferSize is what a direction holds while it waits. Most tunnels are idle most of the time.
 const idleBufferSize = 1 << 10
 
-// copyDirection returns nil when from has ended. It borrows a large buffer only as long as reads fill what they are given.
+// copyDirection returns nil when from has ended. It borrows a large buffer only as long as reads fill what they are
+// given.
 func (t *tunnel) copyDirection(to, from *upgradedConn, count *atomic.Int64) error {
 	small := make([]byte, idleBufferSize)
 	var large *copyBuffer

@@ -20,8 +20,9 @@ type udpSessions struct {
 	byClient map[netip.AddrPort]*udpSession
 }
 
-// udpSession keeps one client address with one endpoint. Unlike a connection it ends as soon as its route or endpoint has gone, or
-// the endpoint refuses a datagram, because the client would never notice. Its next datagram then starts a new one.
+// udpSession keeps one client address with one endpoint. Unlike a connection it ends as soon as its route or endpoint
+// has gone, or the endpoint refuses a datagram, because the client would never notice. Its next datagram then starts a
+// new one.
 type udpSession struct {
 	stream
 	ctx            context.Context
@@ -54,7 +55,8 @@ func (s *socket) relayDatagrams() {
 	}
 }
 
-// sessionFor starts a session if the client has none. Connecting may resolve a name, so it is left to the session's goroutine.
+// sessionFor starts a session if the client has none. Connecting may resolve a name, so it is left to the session's
+// goroutine.
 func (all *udpSessions) sessionFor(s *socket, m *udpbatch.Message) *udpSession {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -69,7 +71,8 @@ func (all *udpSessions) sessionFor(s *socket, m *udpbatch.Message) *udpSession {
 	routes, p := s.currentRoutes()
 	l := p.listeners[0]
 	session := &udpSession{
-		stream: stream{gateway: g, protocol: UDP, listener: l.name, client: client.Addr(), start: time.Now()}, replyTo: m.ReturnPath(),
+		stream:  stream{gateway: g, protocol: UDP, listener: l.name, client: client.Addr(), start: time.Now()},
+		replyTo: m.ReturnPath(),
 	}
 	session.ctx, session.end = context.WithCancel(s.closed)
 	all.byClient[client] = session

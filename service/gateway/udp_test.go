@@ -31,7 +31,8 @@ func (l *lab) startDatagramBackend(host string) string {
 
 func udpOn(addr string, endpoints ...string) gateway.Spec {
 	return gateway.Spec{
-		Listeners: []gateway.Listener{{Addr: addr, Protocol: gateway.UDP}}, Streams: []gateway.StreamRoute{{Name: "dns", Backends: to(endpoints...)}},
+		Listeners: []gateway.Listener{{Addr: addr, Protocol: gateway.UDP}},
+		Streams:   []gateway.StreamRoute{{Name: "dns", Backends: to(endpoints...)}},
 	}
 }
 
@@ -58,7 +59,8 @@ func TestUDPDatagramsStayWhole(t *testing.T) {
 	inLab(t, func(l *lab) {
 		l.open(gateway.Config{}, udpOn(":53", l.startDatagramBackend("a")))
 		for _, size := range sizes {
-			expect(l, fmt.Sprint("answer to ", size), udpSessionOf(l, l.dialDatagrams(), strings.Repeat("x", size)) != "", true)
+			expect(l, fmt.Sprint("answer to ", size),
+				udpSessionOf(l, l.dialDatagrams(), strings.Repeat("x", size)) != "", true)
 		}
 	})
 	backend := must(net.ListenPacket("udp", "127.0.0.1:0"))
@@ -70,7 +72,8 @@ func TestUDPDatagramsStayWhole(t *testing.T) {
 		sizes = sizes[:4]
 	}
 	for _, size := range sizes {
-		expect(t, fmt.Sprint("answer on loopback to ", size), udpSessionOf(t, conn, strings.Repeat("x", size)) != "", true)
+		expect(t, fmt.Sprint("answer on loopback to ", size), udpSessionOf(t, conn, strings.Repeat("x", size)) != "",
+			true)
 	}
 }
 

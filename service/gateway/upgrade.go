@@ -11,16 +11,19 @@ import (
 	"time"
 )
 
-// requestedUpgrade returns the protocols that a request asks for and may get. Not among them are those that would carry further
-// requests past the routes' checks: other versions of HTTP, and TLS.
+// requestedUpgrade returns the protocols that a request asks for and may get. Not among them are those that would carry
+// further requests past the routes' checks: other versions of HTTP, and TLS.
 func requestedUpgrade(r *http.Request) string {
-	if r.Header["Upgrade"] == nil || r.ProtoMajor != 1 || r.ProtoMinor == 0 || !hasHeaderElement(r.Header["Connection"], "upgrade") {
+	if r.Header["Upgrade"] == nil || r.ProtoMajor != 1 || r.ProtoMinor == 0 ||
+		!hasHeaderElement(r.Header["Connection"], "upgrade") {
 		return ""
 	}
-	return strings.Join(slices.DeleteFunc(slices.Collect(headerElements(r.Header["Upgrade"])), func(protocol string) bool {
-		name, _, _ := strings.Cut(strings.ToLower(protocol), "/")
-		return name == "h2c" || name == "h2" || name == "http" || name == "tls" || !isToken(name) || !isHeaderValue(protocol)
-	}), ", ")
+	return strings.Join(slices.DeleteFunc(slices.Collect(headerElements(r.Header["Upgrade"])),
+		func(protocol string) bool {
+			name, _, _ := strings.Cut(strings.ToLower(protocol), "/")
+			return name == "h2c" || name == "h2" || name == "http" || name == "tls" || !isToken(name) ||
+				!isHeaderValue(protocol)
+		}), ", ")
 }
 
 // isUpgradeTo reports whether a response switches to one of the protocols that were asked for.
@@ -63,15 +66,21 @@ func socketOf(conn net.Conn) net.Conn {
 	return conn
 }
 
-// handOverToTunnel lets the handler return, which frees its stack and the server's buffers. The exchange stays for the log, and
-// lets go of the routes and of all else that is large.
+// handOverToTunnel lets the handler return, which frees its stack and the server's buffers. The exchange stays for the
+// log, and lets go of the routes and of all else that is large.
 func (x *exchange) handOverToTunnel() {
 	g := x.gateway
 	owners := []context.Context{x.state.gone}
 	if x.conn != nil {
 		owners = append(owners, x.conn.socket.closed)
 	}
-	x.snapshot, x.listener, x.matcher, x.route, x.response.ResponseWriter, x.out, x.encoders = nil, nil, nil, nil, nil, nil, nil
+	x.snapshot = nil
+	x.listener = nil
+	x.matcher = nil
+	x.route = nil
+	x.response.ResponseWriter = nil
+	x.out = nil
+	x.encoders = nil
 	g.startTunnel(x.tunnel, func(reason string) {
 		x.reason = reason
 		x.record()

@@ -46,7 +46,12 @@ func TestWebSocketOutlivesChangesOfRoutesUpToTheDrainLimit(t *testing.T) {
 			l.setSpec(gateway.Spec{Routes: []gateway.Route{chat}})
 			ws := l.dialWebSocket("/")
 			for i := range 4 {
-				l.setSpec(gateway.Spec{Routes: []gateway.Route{{Name: fmt.Sprint("new", i)}, {Name: "chat", Hosts: []string{"b.test"}, Backends: to(a)}}})
+				l.setSpec(gateway.Spec{
+					Routes: []gateway.Route{
+						{Name: fmt.Sprint("new", i)},
+						{Name: "chat", Hosts: []string{"b.test"}, Backends: to(a)},
+					},
+				})
 				time.Sleep(50 * time.Minute)
 				expect(l, "echo", isEchoed(ws, strings.Repeat("x", 1+i*40_000)), true)
 			}
@@ -66,13 +71,16 @@ const upgradeToOwn = "GET / HTTP/1.1\r\nHost: a\r\nConnection: keep-alive, Upgra
 
 func TestAnyUpgradeKeepsTheBytesThatCameWithIt(t *testing.T) {
 	inLab(t, func(l *lab) {
-		l.serve(routeMakerFor(gateway.HTTP2)(gateway.Route{}, l.closedAddr("dead"), l.startWireBackend("own", func(w *wire) {
-			asked := must(w.hearRequest()).Header.Get("Upgrade")
-			echoWire(w.say("HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: OWN/1\r\nAsked: " + asked + "\r\n\r\nhello "))
-		})))
+		l.serve(routeMakerFor(gateway.HTTP2)(gateway.Route{}, l.closedAddr("dead"),
+			l.startWireBackend("own", func(w *wire) {
+				asked := must(w.hearRequest()).Header.Get("Upgrade")
+				echoWire(w.say("HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: OWN/1\r\nAsked: " +
+					asked + "\r\n\r\nhello "))
+			})))
 		w := l.dialWire("80").say(upgradeToOwn + "early ")
 		got := w.hearReply()
-		expect(l, "response", fmt.Sprint(got.StatusCode, got.Header), "101 map[Asked:[own/1] Connection:[Upgrade] Upgrade:[OWN/1]]")
+		expect(l, "response", fmt.Sprint(got.StatusCode, got.Header),
+			"101 map[Asked:[own/1] Connection:[Upgrade] Upgrade:[OWN/1]]")
 		expect(l, "bytes", w.say("late").closeWrite().hearAll(), "hello early late")
 		stats := l.settledStats().Routes["all"]
 		expect(l, "bytes in and out", fmt.Sprint(stats.BytesReceived, stats.BytesSent), "10 16")
@@ -142,7 +150,8 @@ func TestUpgradeMayHaveABody(t *testing.T) {
 		inLab(t, func(l *lab) {
 			l.serve(gateway.Route{Name: "all", Backends: to(l.startWireBackend("eager", func(w *wire) {
 				r := must(w.hearRequest())
-				w.say("HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: " + r.Header.Get("Upgrade") + "\r\n\r\n")
+				w.say("HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: " + r.Header.Get("Upgrade") +
+					"\r\n\r\n")
 				body, _ := io.ReadAll(r.Body)
 				echoWire(w.say(fmt.Sprint(string(body) == c.body)))
 			}))})

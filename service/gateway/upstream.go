@@ -13,8 +13,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// upstream is the live state of a backend: its endpoints with their load and health. It lasts as long as any route has a backend
-// with the same settings.
+// upstream is the live state of a backend: its endpoints with their load and health. It lasts as long as any route has
+// a backend with the same settings.
 type upstream struct {
 	upstreamSpec        // a copy, which keeps no Routes in memory
 	name         string // for logs and statistics
@@ -117,7 +117,8 @@ func listedAddrs(s *clusterparts.Service, portName string) map[string]bool {
 		if slice == nil {
 			continue
 		}
-		if i := slices.IndexFunc(slice.Ports, func(p clusterparts.EndpointPort) bool { return p.Name == portName }); i >= 0 {
+		i := slices.IndexFunc(slice.Ports, func(p clusterparts.EndpointPort) bool { return p.Name == portName })
+		if i >= 0 {
 			for _, e := range slice.Endpoints {
 				listed[netip.AddrPortFrom(e.Addr, slice.Ports[i].Port).String()] = true
 			}
@@ -126,7 +127,8 @@ func listedAddrs(s *clusterparts.Service, portName string) map[string]bool {
 	return listed
 }
 
-// setEndpoints makes targets the endpoints that get new requests. Others are kept with what they have as long as they are listed.
+// setEndpoints makes targets the endpoints that get new requests. Others are kept with what they have as long as they
+// are listed.
 func (u *upstream) setEndpoints(targets map[string]endpointTarget, listed func() map[string]bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -226,8 +228,8 @@ type EndpointState struct {
 	LastError          string // of a try or a check
 }
 
-// Endpoints returns the state of all endpoints, sorted by backend and address. An endpoint appears once for each backend with
-// settings of its own.
+// Endpoints returns the state of all endpoints, sorted by backend and address. An endpoint appears once for each
+// backend with settings of its own.
 func (g *Gateway) Endpoints() []EndpointState {
 	var all []EndpointState
 	for _, u := range g.snapshot.Load().upstreams {
@@ -237,8 +239,15 @@ func (g *Gateway) Endpoints() []EndpointState {
 		u.mu.Lock()
 		for _, e := range u.endpoints {
 			all = append(all, EndpointState{
-				Backend: u.name, Addr: e.addr, Weight: int(e.weight), Draining: e.weight == 0, Unhealthy: e.isUnhealthy,
-				Ejected: e.isEjected, InFlight: int(e.inFlight.Load()), Requests: e.requests.Load(), Failures: e.failed.Load(),
+				Backend:   u.name,
+				Addr:      e.addr,
+				Weight:    int(e.weight),
+				Draining:  e.weight == 0,
+				Unhealthy: e.isUnhealthy,
+				Ejected:   e.isEjected,
+				InFlight:  int(e.inFlight.Load()),
+				Requests:  e.requests.Load(),
+				Failures:  e.failed.Load(),
 				LastError: e.lastError,
 			})
 		}

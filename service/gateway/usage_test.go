@@ -14,7 +14,12 @@ func TestUsageTellsServedFromFailedAndRefused(t *testing.T) {
 	inLab(t, func(l *lab) {
 		web, auth := l.startPatient("web", 200), &gateway.Auth{APIKeyHeader: "Key", Consumers: []string{"ann"}}
 		l.open(gateway.Config{}, gateway.Spec{Consumers: withKeys("ann", "bob"), Routes: []gateway.Route{
-			{Name: "api", Backends: to(web.addr), Auth: auth, RateLimits: hourly(3, gateway.RequestKey{Consumer: true})},
+			{
+				Name:       "api",
+				Backends:   to(web.addr),
+				Auth:       auth,
+				RateLimits: hourly(3, gateway.RequestKey{Consumer: true}),
+			},
 		}})
 		for _, status := range []int64{200, 404, 500, 200} {
 			web.status.Store(status)

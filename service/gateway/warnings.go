@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// Warning is something in a valid [Spec] that its author has hardly meant. It is no error, since routes of different authors may
-// tie, and removing a consumer must not make a reload fail.
+// Warning is something in a valid [Spec] that its author has hardly meant. It is no error, since routes of different
+// authors may tie, and removing a consumer must not make a reload fail.
 type Warning struct {
 	Route  string
 	Winner string // the route that takes requests which Route would have checked; empty for other warnings
@@ -19,8 +19,9 @@ type Warning struct {
 // String returns the warning in one line.
 func (w Warning) String() string { return "route " + w.Route + ": " + w.Text }
 
-// Warnings returns, sorted by route, each match of a guarded route that never gets a request because another route has the same
-// host, path and conditions, and each name in Auth.Consumers that no request can have. [Gateway.SetRoutes] logs those that are new.
+// Warnings returns, sorted by route, each match of a guarded route that never gets a request because another route has
+// the same host, path and conditions, and each name in Auth.Consumers that no request can have. [Gateway.SetRoutes]
+// logs those that are new.
 func (rs *Routes) Warnings() (all []Warning) {
 	for _, w := range rs.warnings {
 		all = append(all, w.Warning)
@@ -87,8 +88,12 @@ func (c *compiler) warnOfHiddenGuards(host string, first *matcher) {
 		if winner == nil {
 			winners[own] = m
 		} else if m.isGuarded() && winner.index != m.index {
-			text := fmt.Sprintf("its guard is never asked for %s%s%s: route %s takes those requests", host, cmp.Or(m.path, "/"), own.conditions, winner.name)
-			rs.warnings = append(rs.warnings, hostWarning{Warning{Route: m.name, Winner: winner.name, Text: text}, host})
+			text := fmt.Sprintf("its guard is never asked for %s%s%s: route %s takes those requests",
+				host, cmp.Or(m.path, "/"), own.conditions, winner.name)
+			rs.warnings = append(rs.warnings, hostWarning{
+				Warning{Route: m.name, Winner: winner.name, Text: text},
+				host,
+			})
 		}
 	}
 }

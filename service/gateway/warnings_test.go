@@ -25,7 +25,13 @@ func TestWarningsNameGuardsThatAreNeverAsked(t *testing.T) {
 		{gateway.Match{Prefix: "/admin", Method: "GET"}, gateway.Match{Prefix: "/admin"}, ""},
 	} {
 		var got []string
-		spec := gateway.Spec{Routes: []gateway.Route{saying("open", c.open), guardedBy(basic, "guarded", c.guarded), saying("last", c.guarded)}}
+		spec := gateway.Spec{
+			Routes: []gateway.Route{
+				saying("open", c.open),
+				guardedBy(basic, "guarded", c.guarded),
+				saying("last", c.guarded),
+			},
+		}
 		for _, w := range must(gateway.NewRoutes(spec)).Warnings() {
 			got = append(got, w.Winner+" "+w.String())
 		}
@@ -42,11 +48,13 @@ func TestConsumerThatIsNobodysIsLoggedOnce(t *testing.T) {
 		names := []string{"ann", "bob"}
 		spec := gateway.Spec{Consumers: withKeys("ann"), Routes: []gateway.Route{
 			guardedBy(&gateway.Auth{APIKeyHeader: "Key", Consumers: names}, "keys"),
-			guardedBy(&gateway.Auth{JWT: newTokenKey("k").staticJWT(), Consumers: names}, "tokens", under("/tokens")...),
+			guardedBy(&gateway.Auth{JWT: newTokenKey("k").staticJWT(), Consumers: names},
+				"tokens", under("/tokens")...),
 		}}
 		l.open(gateway.Config{Logger: log.newLogger()}, spec)
 		l.setSpec(spec)
 		expect(l, "lines", len(log.recordsOf("doubtful route")), 1)
-		expect(l, "warning", l.gateway.Routes().Warnings()[0].String(), `route keys: Auth.Consumers names "bob", and there is no such consumer`)
+		expect(l, "warning", l.gateway.Routes().Warnings()[0].String(),
+			`route keys: Auth.Consumers names "bob", and there is no such consumer`)
 	})
 }

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// watchdog ends a request that makes no progress or takes too long. One timer covers the client and the backend in both directions;
-// progress only moves a deadline that the timer looks at when it fires.
+// watchdog ends a request that makes no progress or takes too long. One timer covers the client and the backend in both
+// directions; progress only moves a deadline that the timer looks at when it fires.
 type watchdog struct {
 	mu         sync.Mutex
 	parent     context.Context
@@ -26,11 +26,12 @@ type watchdog struct {
 
 	isReading, isWriting bool // the request waits for the client
 
-	giveUpTry  context.CancelCauseFunc // what the first idle timeout ends instead of the request; nil: there is no such try
+	// What the first idle timeout ends instead of the request; nil: there is no such try.
+	giveUpTry  context.CancelCauseFunc
 	hasGivenUp bool
 
-	// The first child of a context costs a map and a channel. So the first try and its connection follow parent, as ctx does, and
-	// the watchdog ends them itself.
+	// The first child of a context costs a map and a channel. So the first try and its connection follow parent, as ctx
+	// does, and the watchdog ends them itself.
 	firstTry       context.Context // nil: none yet
 	cancelFirstTry context.CancelCauseFunc
 	backend        *http1Conn // nil: none
@@ -41,7 +42,9 @@ type watchdog struct {
 var longAgo = time.Unix(1, 0)
 
 // startWatching returns the context of the request.
-func (w *watchdog) startWatching(parent context.Context, client http.ResponseWriter, start time.Time) (ctx context.Context) {
+func (w *watchdog) startWatching(
+	parent context.Context, client http.ResponseWriter, start time.Time,
+) (ctx context.Context) {
 	w.parent, w.client, w.start = parent, client, start
 	w.ctx, w.cancel = context.WithCancelCause(parent)
 	return w.ctx
@@ -70,8 +73,8 @@ func (w *watchdog) followParent() {
 	w.cancelLocked(context.Cause(w.parent))
 }
 
-// adoptConn closes a connection when ctx ends, unless releaseConn comes first. It returns nil if it does not know ctx, or has a
-// connection already. It accepts nil.
+// adoptConn closes a connection when ctx ends, unless releaseConn comes first. It returns nil if it does not know ctx,
+// or has a connection already. It accepts nil.
 func (w *watchdog) adoptConn(ctx context.Context, c *http1Conn) (stop func() bool) {
 	if w == nil {
 		return nil
@@ -107,8 +110,8 @@ func (w *watchdog) setTimeouts(t Timeouts, limits *Limits) {
 	w.timer = time.AfterFunc(w.nextDeadline(), w.checkDeadlines)
 }
 
-// watchAnew returns the context for a second answer, whose timeouts begin now. It fails if the first one has ended for another reason
-// than a backend's slowness.
+// watchAnew returns the context for a second answer, whose timeouts begin now. It fails if the first one has ended for
+// another reason than a backend's slowness.
 func (w *watchdog) watchAnew(old context.Context) (ctx context.Context, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -120,7 +123,8 @@ func (w *watchdog) watchAnew(old context.Context) (ctx context.Context, ok bool)
 		if why := refusalOfContext(old); why != errIdle && why != errRequestTimeout {
 			return nil, false
 		}
-		http.NewResponseController(w.client).SetWriteDeadline(time.Time{}) //nolint:errcheck // then abortLocked has set none
+		http.NewResponseController(w.client).
+			SetWriteDeadline(time.Time{}) //nolint:errcheck // then abortLocked has set none
 		ctx, w.cancel = context.WithCancelCause(w.parent)
 		w.ctx = ctx
 	}
@@ -153,7 +157,8 @@ func (w *watchdog) checkDeadlines() {
 	}
 }
 
-// beginTryToGiveUp returns a context that ends with ctx, and at the first idle timeout unless endTryToGiveUp comes before that.
+// beginTryToGiveUp returns a context that ends with ctx, and at the first idle timeout unless endTryToGiveUp comes
+// before that.
 func (w *watchdog) beginTryToGiveUp(ctx context.Context) (try context.Context) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -212,7 +217,8 @@ func (w *watchdog) beginRead() {
 	w.isReading = true
 }
 
-// endRead credits n bytes of an upload. With isPaced they count only for the time that they may take at Limits.UploadRate.
+// endRead credits n bytes of an upload. With isPaced they count only for the time that they may take at
+// Limits.UploadRate.
 func (w *watchdog) endRead(n int, isPaced bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -265,7 +271,8 @@ func (w *watchdog) setLastDeadlines(idle time.Duration, hasUnreadBody bool) {
 		return
 	}
 	now := time.Now()
-	http.NewResponseController(w.client).SetWriteDeadline(now.Add(idle)) //nolint:errcheck // another server has its own timeouts
+	http.NewResponseController(w.client).
+		SetWriteDeadline(now.Add(idle)) //nolint:errcheck // another server has its own timeouts
 	if hasUnreadBody {
 		http.NewResponseController(w.client).SetReadDeadline(now.Add(lingerTime)) //nolint:errcheck // as above
 	}

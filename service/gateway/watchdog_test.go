@@ -54,7 +54,9 @@ func TestResponseThatMovesIsNotIdle(t *testing.T) {
 		expect(l, "with a length", l.get("/announced").text, "slow")
 		expect(l, "without", l.get("/").text, "slow")
 
-		l.setSpec(gateway.Spec{Routes: []gateway.Route{route(gateway.Route{Timeouts: gateway.Timeouts{Request: 220 * time.Second}}, addr)}})
+		l.setSpec(gateway.Spec{
+			Routes: []gateway.Route{route(gateway.Route{Timeouts: gateway.Timeouts{Request: 220 * time.Second}}, addr)},
+		})
 		if body, err := io.ReadAll(l.beginRequest("GET", "/", nil).Body); err == nil || string(body) != "slo" {
 			l.Errorf("Timeouts.Request gave %q and %v", body, err)
 		}
@@ -80,7 +82,8 @@ func TestUploadThatMovesHasNoLimitAndOneThatCrawlsGets408(t *testing.T) {
 		}
 		w := l.dialWire("80")
 		start = time.Now()
-		expect(l, "a short body that stops", w.say("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\nhalf").hearReply().StatusCode, 408)
+		expect(l, "a short body that stops",
+			w.say("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\nhalf").hearReply().StatusCode, 408)
 		l.expectElapsed("408", start, time.Minute)
 		w.hearAll()
 		expect(l, "failures of the endpoint", l.gateway.Endpoints()[0].Failures, 0)
@@ -128,12 +131,15 @@ func TestHTTP2ClientWithoutAWindowIsDropped(t *testing.T) {
 
 func TestFinishedHTTP2StreamsLeaveNoTimers(t *testing.T) {
 	inLab(t, func(l *lab) {
-		l.serve(gateway.Route{Name: "all", Backends: to(l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
-			io.WriteString(w, r.URL.RawQuery)
-			if r.URL.Path == "/hang" {
-				l.hangUntilEnd(w, r)
-			}
-		}))})
+		l.serve(gateway.Route{
+			Name: "all",
+			Backends: to(l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
+				io.WriteString(w, r.URL.RawQuery)
+				if r.URL.Path == "/hang" {
+					l.hangUntilEnd(w, r)
+				}
+			})),
+		})
 		f := l.dialFrames()
 		for i := range uint32(90) {
 			f.sendGet(2*i+1, []string{"/", "/?body", "/hang"}[i%3])

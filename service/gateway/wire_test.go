@@ -22,7 +22,8 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// inEachVersion runs a test for each pair of HTTP versions of client and backend. route leads to addrs by the backend's version.
+// inEachVersion runs a test for each pair of HTTP versions of client and backend. route leads to addrs by the backend's
+// version.
 func inEachVersion(t *testing.T, test func(l *lab, route routeMaker)) {
 	versions := []gateway.BackendProtocol{gateway.HTTP1, gateway.HTTP2}
 	for _, client := range versions {
@@ -47,7 +48,9 @@ func routeMakerFor(protocol gateway.BackendProtocol) routeMaker {
 		if r.Name == "" {
 			r.Name = "all"
 		}
-		r.Backends = []gateway.Backend{{Addrs: addrs, Protocol: protocol, Balance: &gateway.Balance{Algorithm: gateway.RoundRobin}}}
+		r.Backends = []gateway.Backend{
+			{Addrs: addrs, Protocol: protocol, Balance: &gateway.Balance{Algorithm: gateway.RoundRobin}},
+		}
 		return r
 	}
 }
@@ -245,7 +248,8 @@ func (f *frameWire) sendHeaders(stream uint32, flags byte, pairs ...string) erro
 }
 
 func (f *frameWire) sendGet(stream uint32, path string) error {
-	return f.sendHeaders(stream, flagEndStream, ":method", "GET", ":scheme", "http", ":authority", "shop.test", ":path", path)
+	return f.sendHeaders(stream, flagEndStream, ":method", "GET", ":scheme", "http", ":authority", "shop.test",
+		":path", path)
 }
 
 func (f *frameWire) sendReset(stream uint32, code byte) error {

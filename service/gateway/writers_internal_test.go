@@ -15,7 +15,8 @@ func FuzzJSONHandlerWritesAsSlog(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string, n int64) {
 		var got, want strings.Builder
 		start := time.Unix(1e9, n%1e9).In(time.FixedZone("", 5400))
-		attrs := logAttrs{}.addText("target", text).addOutcome(outcome{sent: n, duration: time.Duration(n)}, nil, nil, "a:1", 2, "")
+		attrs := logAttrs{}.addText("target", text).addOutcome(outcome{sent: n, duration: time.Duration(n)}, nil, nil,
+			"a:1", 2, "")
 		for _, h := range []slog.Handler{NewJSONHandler(&got), slog.NewJSONHandler(&want, nil)} {
 			g := &Gateway{accessLog: h}
 			g.writeAccessLog(start, "request", attrs)

@@ -100,12 +100,17 @@ func TestUserspaceReadAhead(t *testing.T) {
 	for _, network := range []string{"memory", "system"} {
 		t.Run(network, func(t *testing.T) {
 			leakCheck(t)
-			var server, proxy, client clusterparts.Network = clusterparts.SystemNetwork{}, clusterparts.SystemNetwork{}, clusterparts.SystemNetwork{}
+			var server, proxy, client clusterparts.Network = clusterparts.SystemNetwork{}, clusterparts.SystemNetwork{},
+				clusterparts.SystemNetwork{}
 			listen, s := "127.0.0.2:0", serviceAt("127.9.0.7", freePort(t), "")
 			if network == "memory" {
 				n, vip := newMemNetwork(t)
 				defer n.Close()
-				server, proxy, client, listen, s = n.Host("server"), n.Host("proxy"), n.Host("client"), ":80", serviceAt(vip, 80, "")
+				server = n.Host("server")
+				proxy = n.Host("proxy")
+				client = n.Host("client")
+				listen = ":80"
+				s = serviceAt(vip, 80, "")
 			}
 			l, err := server.Listen(t.Context(), "tcp", listen)
 			if err != nil {
@@ -166,7 +171,8 @@ func TestUserspaceReadAhead(t *testing.T) {
 	}
 }
 
-// A client that closes may only have half-closed. It is given up after a grace period, not after all endpoints were tried.
+// A client that closes may only have half-closed. It is given up after a grace period, not after all endpoints were
+// tried.
 func TestUserspaceClientLeaves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leak.Check(t)

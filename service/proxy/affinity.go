@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// affinityTable remembers each client's last endpoint, for the Userspace mode and for Dialer. The zero value is ready to
-// use. An entry whose endpoint is no longer a target is ignored but not erased, so the client returns to it unless it has
-// connected elsewhere in the meantime.
+// affinityTable remembers each client's last endpoint, for the Userspace mode and for Dialer. The zero value is ready
+// to use. An entry whose endpoint is no longer a target is ignored but not erased, so the client returns to it unless
+// it has connected elsewhere in the meantime.
 type affinityTable struct {
 	mu      sync.Mutex
 	entries map[netip.Addr]affinityEntry

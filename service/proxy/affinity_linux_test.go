@@ -63,7 +63,11 @@ func (l *lab) endpointFor(client netip.Addr, network, addr string) string {
 func TestKernelAffinity(t *testing.T) {
 	l := newLab(t, 3)
 	clients, clients6 := l.addClientAddrs(20)
-	cfg := Config{OnClose: Keep, Node: "here", Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16"), netip.MustParsePrefix("fd10::/16")}}
+	cfg := Config{
+		OnClose: Keep,
+		Node:    "here",
+		Inside:  []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16"), netip.MustParsePrefix("fd10::/16")},
+	}
 	p := l.open(cfg)
 	for i := range l.endpoints { // external clients get fewer endpoints
 		l.endpoints[i].Node, l.endpoints6[i].Node = "here", "here"
@@ -80,8 +84,12 @@ func TestKernelAffinity(t *testing.T) {
 		network, addr string
 	}
 	places := []place{
-		{clients, "tcp", vip4}, {clients6, "tcp", vip6}, {clients, "udp", "10.96.0.1:53"}, {clients6, "udp", "[fd96::1]:53"},
-		{clients, "tcp", "203.0.113.7:80"}, {clients6, "tcp", "[2001:db8::7]:80"},
+		{clients, "tcp", vip4},
+		{clients6, "tcp", vip6},
+		{clients, "udp", "10.96.0.1:53"},
+		{clients6, "udp", "[fd96::1]:53"},
+		{clients, "tcp", "203.0.113.7:80"},
+		{clients6, "tcp", "[2001:db8::7]:80"},
 	}
 	home := map[string]string{}
 	stay := func(why string, places ...place) {
@@ -194,9 +202,13 @@ func TestKernelAffinityFull(t *testing.T) {
 		e := nft.ElementDelta{Set: set}
 		for i := range batch {
 			client := netip.AddrFrom4([4]byte{11, byte((at + i) >> 16), byte((at + i) >> 8), byte(at + i)})
-			e.Add = append(e.Add, nft.Element{Key: string(nft.Bytes(nil).Addr(client).Addr(client).Addr(client).Addr(client)), Data: strings.Repeat("\x00", 16)})
+			e.Add = append(e.Add, nft.Element{
+				Key:  string(nft.Bytes(nil).Addr(client).Addr(client).Addr(client).Addr(client)),
+				Data: strings.Repeat("\x00", 16),
+			})
 		}
-		if err := k.owner.Conn.Apply(t.Context(), &nft.Delta{Table: nft.ProxyTable, Elements: []nft.ElementDelta{e}}, nil); err != nil {
+		err := k.owner.Conn.Apply(t.Context(), &nft.Delta{Table: nft.ProxyTable, Elements: []nft.ElementDelta{e}}, nil)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -238,7 +250,8 @@ func TestKernelByClient(t *testing.T) {
 		for c, e := range now {
 			count[e]++
 			third := []string{l.endpoints[2].Addr.String(), l.endpoints6[2].Addr.String()}
-			if was := before[c]; before != nil && was != e && !slices.Contains(third, was) && !slices.Contains(third, e) {
+			was := before[c]
+			if before != nil && was != e && !slices.Contains(third, was) && !slices.Contains(third, e) {
 				t.Errorf("step %d: %s went from %s to %s, and neither changed", i, c, was, e)
 			}
 		}

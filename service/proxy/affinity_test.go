@@ -20,7 +20,8 @@ func newAffinityNetwork(t *testing.T, endpoints int) (n *memnet.Net, p *Proxy, v
 	n, vip = newMemNetwork(t)
 	for i := range endpoints {
 		b := serveTCP(t, n.Host(fmt.Sprint("backend", i)), fmt.Sprint(i), ":80")
-		eps = append(eps, netip.AddrPortFrom(n.Host(fmt.Sprint("backend", i)).Addr(), unmappedAddrPort(b.Addr()).Port()))
+		eps = append(eps, netip.AddrPortFrom(n.Host(fmt.Sprint("backend", i)).Addr(),
+			unmappedAddrPort(b.Addr()).Port()))
 	}
 	return n, openUser(t, Config{Network: n.Host("proxy")}), vip, eps
 }

@@ -13,13 +13,13 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// attemptGrace is how long a removed endpoint has to answer the handshakes that were under way. Deleting the entry of one that
-// succeeds just then would break the connection.
+// attemptGrace is how long a removed endpoint has to answer the handshakes that were under way. Deleting the entry of
+// one that succeeds just then would break the connection.
 const attemptGrace = 500 * time.Millisecond
 
-// attemptCleanup deletes the unanswered TCP and SCTP flows to endpoints that were removed. Each stays for two minutes otherwise,
-// and leads the next connection from its source port to the same dead endpoint. It works in the background, since a dump takes
-// far longer than a change.
+// attemptCleanup deletes the unanswered TCP and SCTP flows to endpoints that were removed. Each stays for two minutes
+// otherwise, and leads the next connection from its source port to the same dead endpoint. It works in the background,
+// since a dump takes far longer than a change.
 type attemptCleanup struct {
 	mu      sync.Mutex
 	removed map[translation]time.Time // nil while no goroutine runs
@@ -39,7 +39,8 @@ func (l *frontendLayout) hasTarget(a netip.AddrPort) bool {
 	return has
 }
 
-// scheduleAttemptCleanup notes the endpoints that a committed change has removed, and forgets those that it has brought back.
+// scheduleAttemptCleanup notes the endpoints that a committed change has removed, and forgets those that it has brought
+// back.
 func (p *nftablesPlane) scheduleAttemptCleanup(old, new []*frontendLayout) {
 	c := &p.attempts
 	c.mu.Lock()
@@ -106,7 +107,12 @@ func (c *attemptCleanup) takeDue(until time.Time) (due map[translation]bool, mor
 func deleteAttempts(ctx context.Context, ct *conntrack.Conn, due map[translation]bool) (n uint64, err error) {
 	filters := map[conntrack.Filter]bool{}
 	for t := range due {
-		filters[conntrack.Filter{IPv6: t.from.Addr().Is6(), Proto: t.proto, Status: conntrack.DNAT, StatusMask: conntrack.DNAT | conntrack.SeenReply}] = true
+		filters[conntrack.Filter{
+			IPv6:       t.from.Addr().Is6(),
+			Proto:      t.proto,
+			Status:     conntrack.DNAT,
+			StatusMask: conntrack.DNAT | conntrack.SeenReply,
+		}] = true
 	}
 	for filter := range filters {
 		all, err := ct.Flows(ctx, filter)

@@ -22,7 +22,8 @@ func TestKernelUnansweredFlowsGoWithTheirEndpoint(t *testing.T) {
 			}
 			defer c.Close()
 			c.SetDeadline(time.Now().Add(labTimeout))
-			_, err = io.ReadAll(c) // unread data would cause a reset, after which the kernel keeps the flow for only 10 s
+			// Unread data would cause a reset, after which the kernel keeps the flow for only 10 s.
+			_, err = io.ReadAll(c)
 			return err
 		})
 	}
@@ -42,7 +43,10 @@ func TestKernelUnansweredFlowsGoWithTheirEndpoint(t *testing.T) {
 	}
 	l.set(p, web(l.endpoints[1], l.endpoints6[1]))
 	waitUntil(t, "the attempts are deleted", func() bool { return p.Stats().FlowsDeleted == 2 })
-	answered, err := p.plane.(*nftablesPlane).owner.Conntrack.Flows(t.Context(), conntrack.Filter{Status: conntrack.DNAT, StatusMask: conntrack.DNAT})
+	answered, err := p.plane.(*nftablesPlane).owner.Conntrack.Flows(t.Context(), conntrack.Filter{
+		Status:     conntrack.DNAT,
+		StatusMask: conntrack.DNAT,
+	})
 	if err != nil || len(answered) != 1 || answered[0].Orig.Src.Port() != 40010 {
 		t.Errorf("the flows that are left: %+v, %v", answered, err)
 	}

@@ -31,8 +31,8 @@ const (
 	failoverTimeout = 1500 * time.Millisecond // if other endpoints are left; it allows for one SYN retransmission
 )
 
-// attemptTimeout returns the timeout of one attempt. If other endpoints are left, half of the caller's time is reserved for
-// them.
+// attemptTimeout returns the timeout of one attempt. If other endpoints are left, half of the caller's time is reserved
+// for them.
 func attemptTimeout(ctx context.Context, othersLeft bool) time.Duration {
 	if !othersLeft {
 		return dialTimeout
@@ -126,17 +126,20 @@ type endpointDialer struct {
 	admit          func(context.Context, Flow) error // nil admits all
 	fromClientAddr bool                              // dial from the client's address, if it is local
 	retried        func()
-	listensOn      func(clusterparts.Protocol, netip.AddrPort) bool // reports whether this proxy listens on an address; may be nil
+	// Reports whether this proxy listens on an address; may be nil.
+	listensOn func(clusterparts.Protocol, netip.AddrPort) bool
 }
 
 // errProxyLoop rejects an endpoint that leads back into this proxy. One connection would otherwise use up all file
 // descriptors.
 var errProxyLoop = errors.New("the endpoint is an address that this proxy listens on")
 
-// dialService dials the client's previous endpoint if the service has affinity, or else picks one. After a failure it tries
-// the other endpoints, including any that were added in the meantime. A change therefore never fails a connection that some
-// endpoint could have served.
-func (d *endpointDialer) dialService(ctx context.Context, r *route, client netip.AddrPort) (net.Conn, netip.AddrPort, error) {
+// dialService dials the client's previous endpoint if the service has affinity, or else picks one. After a failure it
+// tries the other endpoints, including any that were added in the meantime. A change therefore never fails a connection
+// that some endpoint could have served.
+func (d *endpointDialer) dialService(
+	ctx context.Context, r *route, client netip.AddrPort,
+) (net.Conn, netip.AddrPort, error) {
 	var last error
 	timedOut, again := false, false // attempts that hit the short timeout get a second round
 	for c := r.targets(); ; {
@@ -158,12 +161,20 @@ func (d *endpointDialer) dialService(ctx context.Context, r *route, client netip
 				continue
 			}
 			if d.admit != nil {
-				err := d.admit(ctx, Flow{Protocol: r.proto, Client: client, VIP: r.vip, Endpoint: to.addr, Service: r.service, Pod: to.pod})
+				err := d.admit(ctx, Flow{
+					Protocol: r.proto,
+					Client:   client,
+					VIP:      r.vip,
+					Endpoint: to.addr,
+					Service:  r.service,
+					Pod:      to.pod,
+				})
 				if err != nil && ctx.Err() != nil {
 					return nil, to.addr, fmt.Errorf("proxy: asking Admit for %s of %s: %w", to.addr, r.service, err)
 				}
 				if err != nil {
-					return nil, to.addr, fmt.Errorf("%w: %s to %s of %s: %w", ErrDenied, client, to.addr, r.service, err)
+					return nil, to.addr, fmt.Errorf("%w: %s to %s of %s: %w",
+						ErrDenied, client, to.addr, r.service, err)
 				}
 			}
 			othersLeft := !again && slices.Contains(tried, false)
@@ -174,7 +185,9 @@ func (d *endpointDialer) dialService(ctx context.Context, r *route, client netip
 				}
 				return conn, to.addr, nil
 			}
-			last, timedOut = err, timedOut || othersLeft && (errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded))
+			last = err
+			timedOut = timedOut || othersLeft &&
+				(errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded))
 			if ctx.Err() != nil {
 				return nil, to.addr, fmt.Errorf("proxy: dialing %s of %s: %w", to.addr, r.service, err)
 			}
@@ -191,16 +204,20 @@ func (d *endpointDialer) dialService(ctx context.Context, r *route, client netip
 	}
 }
 
-func (d *endpointDialer) dialEndpoint(ctx context.Context, timeout time.Duration, proto clusterparts.Protocol, client netip.Addr, to netip.AddrPort) (net.Conn, error) {
+func (d *endpointDialer) dialEndpoint(
+	ctx context.Context, timeout time.Duration, proto clusterparts.Protocol, client netip.Addr, to netip.AddrPort,
+) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	network := "tcp"
 	if proto == clusterparts.UDP {
 		network = "udp"
 	}
-	if _, system := d.net.(clusterparts.SystemNetwork); system && d.fromClientAddr && client.IsValid() && client.Is4() == to.Addr().Is4() {
+	_, system := d.net.(clusterparts.SystemNetwork)
+	if system && d.fromClientAddr && client.IsValid() && client.Is4() == to.Addr().Is4() {
 		conn, err := (&net.Dialer{LocalAddr: sourceBindAddr(network, client)}).DialContext(ctx, network, to.String())
-		if !errors.Is(err, syscall.EADDRNOTAVAIL) && !errors.Is(err, syscall.EINVAL) { // otherwise the address is not local
+		if !errors.Is(err, syscall.EADDRNOTAVAIL) && !errors.Is(err, syscall.EINVAL) {
+			// Otherwise the address is not local.
 			return conn, err
 		}
 	}

@@ -65,7 +65,9 @@ func TestKernelHints(t *testing.T) {
 		l.set(p, web(slices.Concat(l.endpoints[c.gone:], l.endpoints6[c.gone:])...))
 		for addr, es := range map[string][]clusterparts.Endpoint{vip4: l.endpoints, vip6: l.endpoints6} {
 			got := l.countAnswers(addr, 40)
-			if len(got) != len(c.want) || slices.ContainsFunc(c.want, func(i int) bool { return got[es[i].Addr.String()] == 0 }) {
+			if len(got) != len(c.want) || slices.ContainsFunc(c.want, func(i int) bool {
+				return got[es[i].Addr.String()] == 0
+			}) {
 				t.Errorf("%+v, %s: %v", c, addr, got)
 			}
 		}

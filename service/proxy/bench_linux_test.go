@@ -13,14 +13,24 @@ import (
 // numberedService is service i of many, with some endpoints.
 func numberedService(i, endpoints int) clusterparts.Service {
 	s := clusterparts.Service{
-		Namespace: "default", Name: fmt.Sprint("svc-", i), VIPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 100 + byte(i>>16), byte(i >> 8), byte(i)})},
-		Ports: []clusterparts.ServicePort{{Port: 80, TargetPort: port}},
+		Namespace: "default",
+		Name:      fmt.Sprint("svc-", i),
+		VIPs:      []netip.Addr{netip.AddrFrom4([4]byte{10, 100 + byte(i>>16), byte(i >> 8), byte(i)})},
+		Ports:     []clusterparts.ServicePort{{Port: 80, TargetPort: port}},
 	}
-	sl := &clusterparts.EndpointSlice{Namespace: "default", Name: s.Name, Service: s.Name, Ports: []clusterparts.EndpointPort{{Port: port}}}
+	sl := &clusterparts.EndpointSlice{
+		Namespace: "default",
+		Name:      s.Name,
+		Service:   s.Name,
+		Ports:     []clusterparts.EndpointPort{{Port: port}},
+	}
 	for j := range endpoints {
 		n := i*endpoints + j
 		sl.Endpoints = append(sl.Endpoints, clusterparts.Endpoint{
-			Addr: netip.AddrFrom4([4]byte{11, byte(n >> 16), byte(n >> 8), byte(n)}), Ready: true, Serving: true, Node: fmt.Sprint("node-", n%100),
+			Addr:    netip.AddrFrom4([4]byte{11, byte(n >> 16), byte(n >> 8), byte(n)}),
+			Ready:   true,
+			Serving: true,
+			Node:    fmt.Sprint("node-", n%100),
 		})
 	}
 	s.Slices = []*clusterparts.EndpointSlice{sl}

@@ -11,11 +11,24 @@ import (
 // BenchmarkPorts measures the per-port cost of a service update, excluding the kernel.
 func BenchmarkPorts(b *testing.B) {
 	for _, ports := range []int{1, 30, 1_000} {
-		cfg := Config{Mode: NFTables, Node: "node-1", NodeAddrs: []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")}}
-		s := clusterparts.Service{Namespace: "default", Name: "web", VIPs: []netip.Addr{netip.MustParseAddr("10.96.0.1")}}
+		cfg := Config{
+			Mode:      NFTables,
+			Node:      "node-1",
+			NodeAddrs: []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")},
+		}
+		s := clusterparts.Service{
+			Namespace: "default",
+			Name:      "web",
+			VIPs:      []netip.Addr{netip.MustParseAddr("10.96.0.1")},
+		}
 		sl := &clusterparts.EndpointSlice{Namespace: "default", Name: "web", Service: "web"}
 		for i := range 3 {
-			sl.Endpoints = append(sl.Endpoints, clusterparts.Endpoint{Addr: netip.AddrFrom4([4]byte{11, 0, 0, byte(i)}), Ready: true, Serving: true, Node: "node-1"})
+			sl.Endpoints = append(sl.Endpoints, clusterparts.Endpoint{
+				Addr:    netip.AddrFrom4([4]byte{11, 0, 0, byte(i)}),
+				Ready:   true,
+				Serving: true,
+				Node:    "node-1",
+			})
 		}
 		for i := range ports {
 			name, number := fmt.Sprint("port-", i), uint16(1+i)

@@ -60,7 +60,8 @@ func TestKernelRandom(t *testing.T) {
 		r := rand.New(rand.NewPCG(6, seed))
 		node := nstest.New(t).Router("node")
 		child := exec.Command(os.Args[0], "-test.run=^TestKernelRandom$")
-		child.Env = append(os.Environ(), fmt.Sprintf("PROXY_RANDOM=/proc/%d/fd/%s", os.Getpid(), node.Path()[strings.LastIndex(node.Path(), "/")+1:]))
+		child.Env = append(os.Environ(), fmt.Sprintf("PROXY_RANDOM=/proc/%d/fd/%s", os.Getpid(),
+			node.Path()[strings.LastIndex(node.Path(), "/")+1:]))
 		child.Env = append(child.Env, fmt.Sprint(scale.SeedEnv, "=", seed))
 		child.Stderr = os.Stderr
 		out, err := child.StdoutPipe()
@@ -165,7 +166,10 @@ func (l *lab) newLongConns() *longConns {
 // service returns the echo service with these endpoints.
 func (c *longConns) service(es ...clusterparts.Endpoint) clusterparts.Service {
 	s := web(es...)
-	s.Name, s.VIPs, s.Ports = "lasting", []netip.Addr{netip.MustParseAddr("10.96.0.7"), netip.MustParseAddr("fd96::7")}, s.Ports[:1]
+	s.Name, s.VIPs, s.Ports = "lasting", []netip.Addr{
+		netip.MustParseAddr("10.96.0.7"),
+		netip.MustParseAddr("fd96::7"),
+	}, s.Ports[:1]
 	for _, slice := range s.Slices {
 		slice.Ports = []clusterparts.EndpointPort{{Name: "http", Port: port + 1}}
 	}
@@ -261,11 +265,12 @@ func TestKernelRollout(t *testing.T) {
 	close(stop)
 	wg.Wait()
 	tcp.end(l)
-	t.Logf("%d endpoints replaced, %d questions by UDP, %d lasting connections", rounds, asked[0].Load()+asked[1].Load(), len(long.conns))
+	t.Logf("%d endpoints replaced, %d questions by UDP, %d lasting connections",
+		rounds, asked[0].Load()+asked[1].Load(), len(long.conns))
 }
 
-// A table of 30,000 services exceeds an ordinary user's send buffer. It is loaded in batches beside the active table, which
-// stays in effect if loading is interrupted.
+// A table of 30,000 services exceeds an ordinary user's send buffer. It is loaded in batches beside the active table,
+// which stays in effect if loading is interrupted.
 func TestKernelFullSize(t *testing.T) {
 	l := newLab(t, 2)
 	size := max(3_000, scaledDown(30_000))
@@ -281,7 +286,8 @@ func TestKernelFullSize(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if _, err := c.Sync(t.Context(), buildRuleset(nft.ProxyTable, addrRanges{}, fs(10), noSlots).buildPlan()); err != nil {
+	_, err = c.Sync(t.Context(), buildRuleset(nft.ProxyTable, addrRanges{}, fs(10), noSlots).buildPlan())
+	if err != nil {
 		t.Fatal(err)
 	}
 	d := l.probe(vip4, vip6)

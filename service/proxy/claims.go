@@ -4,8 +4,9 @@ import "slices"
 
 // claimSet decides which of several services owns each frontend. nil means no owner.
 type claimSet struct {
-	owners  map[frontendKey]*serviceEntry
-	rivals  map[frontendKey][]*serviceEntry // the other claimants in order of arrival; a list is never empty, and never modified in place
+	owners map[frontendKey]*serviceEntry
+	// The other claimants in order of arrival; a list is never empty, and never modified in place.
+	rivals  map[frontendKey][]*serviceEntry
 	undoLog []claimUndo
 }
 
@@ -36,8 +37,8 @@ func (c *claimSet) rollBackChange() {
 // hasRivals reports whether any key has more than one claimant.
 func (c *claimSet) hasRivals() bool { return len(c.rivals) > 0 }
 
-// addClaim adds a claim, or ranks an existing one again. Claimants that gain or lose the key are appended to touched, each
-// once.
+// addClaim adds a claim, or ranks an existing one again. Claimants that gain or lose the key are appended to touched,
+// each once.
 func (c *claimSet) addClaim(k frontendKey, s *serviceEntry, rank rankFunc, touched []*serviceEntry) []*serviceEntry {
 	o, r := c.saveForUndo(k)
 	if o == nil {
@@ -66,7 +67,9 @@ func (c *claimSet) saveForUndo(k frontendKey) (owner *serviceEntry, rivals []*se
 }
 
 // electOwner gives k to the claimant with the best rank.
-func (c *claimSet) electOwner(k frontendKey, owner *serviceEntry, rivals []*serviceEntry, rank rankFunc, touched []*serviceEntry) []*serviceEntry {
+func (c *claimSet) electOwner(
+	k frontendKey, owner *serviceEntry, rivals []*serviceEntry, rank rankFunc, touched []*serviceEntry,
+) []*serviceEntry {
 	if len(rivals) > 0 {
 		all := rivals
 		if owner != nil {

@@ -18,13 +18,16 @@ func TestClaims(t *testing.T) {
 		r := rand.New(rand.NewPCG(1, seed))
 		c, wants := newClaimSet(), map[frontendKey]map[*serviceEntry]bool{}
 		for range 30 {
-			owner, rivals, before := maps.Clone(c.owners), maps.Clone(c.rivals), map[frontendKey]map[*serviceEntry]bool{}
+			owner := maps.Clone(c.owners)
+			rivals := maps.Clone(c.rivals)
+			before := map[frontendKey]map[*serviceEntry]bool{}
 			for k, who := range wants {
 				before[k] = maps.Clone(who)
 			}
 			c.beginChange()
 			for range r.IntN(4) {
-				k, s := frontendKey{addr: netip.AddrPortFrom(netip.IPv6Loopback(), uint16(r.IntN(3)))}, services[r.IntN(len(services))]
+				k := frontendKey{addr: netip.AddrPortFrom(netip.IPv6Loopback(), uint16(r.IntN(3)))}
+				s := services[r.IntN(len(services))]
 				had := c.owners[k]
 				var touched []*serviceEntry
 				if wants[k] == nil {
@@ -37,7 +40,9 @@ func TestClaims(t *testing.T) {
 					touched = c.removeClaim(k, s, rank, []*serviceEntry{s})
 					delete(wants[k], s)
 				}
-				if now := c.owners[k]; now != had && (had != nil && !slices.Contains(touched, had) || now != nil && !slices.Contains(touched, now)) {
+				now := c.owners[k]
+				if now != had && (had != nil && !slices.Contains(touched, had) ||
+					now != nil && !slices.Contains(touched, now)) {
 					t.Fatalf("seed %d: %v went from %p to %p, touched are %v", seed, k, had, now, touched)
 				}
 			}

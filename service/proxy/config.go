@@ -44,15 +44,15 @@ const (
 	Keep                  // leave the rules for the next Open with the same Table to adopt
 )
 
-// Config configures a Proxy. The zero value works. Fields that are only for NFTables are an error with Mode Userspace, and
-// are ignored if Auto falls back to Userspace.
+// Config configures a Proxy. The zero value works. Fields that are only for NFTables are an error with Mode Userspace,
+// and are ignored if Auto falls back to Userspace.
 type Config struct {
 	// Mode selects the data plane. Default Auto; Proxy.Mode reports the result. With a NetNS, Auto never falls back to
 	// Userspace, whose sockets would be in the wrong namespace.
 	Mode Mode
 
-	// Node is the name of this node, as in Endpoint.Node. If it is empty, the default, every endpoint is treated as possibly
-	// local, and none is preferred or required for being on this node.
+	// Node is the name of this node, as in Endpoint.Node. If it is empty, the default, every endpoint is treated as
+	// possibly local, and none is preferred or required for being on this node.
 	Node string
 	// Zone is this node's topology zone. Default empty: none.
 	Zone string
@@ -60,19 +60,19 @@ type Config struct {
 	// NodeAddrs are the local addresses at which node ports are served. Default: none, so node ports are not served.
 	// Loopback addresses are always served in userspace, for TCP and UDP.
 	NodeAddrs []netip.Addr
-	// External lists the ranges in which the services' external IPs are served. Default: none, because anyone who can write
-	// a service could otherwise hijack any address (CVE-2020-8554). Load-balancer addresses come from a service's status and
-	// are always served.
+	// External lists the ranges in which the services' external IPs are served. Default: none, because anyone who can
+	// write a service could otherwise hijack any address (CVE-2020-8554). Load-balancer addresses come from a service's
+	// status and are always served.
 	External []netip.Prefix
 	// VIPs are the ranges from which virtual IPs are allocated, usually those of a service.Pool. A service with a VIP
-	// elsewhere is rejected, because it could hijack any address. Traffic to unused addresses in these ranges is rejected at
-	// once instead of leaving the machine, and the kernel needs a fifth less memory. Default: none, which allows any VIP
-	// that is neither a special nor a local address. Only for NFTables.
+	// elsewhere is rejected, because it could hijack any address. Traffic to unused addresses in these ranges is
+	// rejected at once instead of leaving the machine, and the kernel needs a fifth less memory. Default: none, which
+	// allows any VIP that is neither a special nor a local address. Only for NFTables.
 	VIPs []netip.Prefix
 	// Inside lists the pod networks, like kube-proxy's cluster CIDR. Traffic from elsewhere to an external IP, a
-	// load-balancer address or a node port is external: the service's ExternalPolicy applies, and it is masqueraded if its
-	// endpoint is on another node. Default: none, so all traffic except the node's own is external. A family without
-	// prefixes has that default.
+	// load-balancer address or a node port is external: the service's ExternalPolicy applies, and it is masqueraded if
+	// its endpoint is on another node. Default: none, so all traffic except the node's own is external. A family
+	// without prefixes has that default.
 	Inside []netip.Prefix
 
 	// NetNS is the path of the network namespace to work in (/run/netns/x, /proc/self/fd/7). Default empty: that of
@@ -81,27 +81,27 @@ type Config struct {
 	// Table is the name of the nftables table (family inet), 1 to 100 letters, digits, '-' and '_'; it belongs to one
 	// Proxy at a time. Default "clusterparts-proxy". Only for NFTables.
 	Table string
-	// VerifyEvery is the interval, at least 1 s, at which the kernel's table is read back and changes by other programs are
-	// repaired. A missing table, as after "nft flush ruleset", is restored within a second or two. A negative value disables
-	// both. Default 5 minutes. Only for NFTables.
+	// VerifyEvery is the interval, at least 1 s, at which the kernel's table is read back and changes by other programs
+	// are repaired. A missing table, as after "nft flush ruleset", is restored within a second or two. A negative value
+	// disables both. Default 5 minutes. Only for NFTables.
 	VerifyEvery time.Duration
 	// OnClose says whether rules outlive the Proxy. Default Remove. Keep is only for NFTables.
 	OnClose OnClose
 
 	// Admit is called before the Userspace mode relays a connection or UDP flow; an error rejects it. It is called
-	// concurrently, and blocks only that connection. Its ctx is cancelled when the Proxy closes or the client closes its
-	// side of the connection (for UDP: when the service is deleted, or after a minute). Default nil: all are relayed.
-	// NFTables does not call it; netpolicy's own rules decide there.
+	// concurrently, and blocks only that connection. Its ctx is cancelled when the Proxy closes or the client closes
+	// its side of the connection (for UDP: when the service is deleted, or after a minute). Default nil: all are
+	// relayed. NFTables does not call it; netpolicy's own rules decide there.
 	Admit func(context.Context, Flow) error
-	// ClientAddress makes the Userspace mode dial endpoints from the client's address if that address is local, as all of
-	// 127.0.0.0/8 is, so that endpoints see the real client. Default false: the system chooses the source. NFTables
+	// ClientAddress makes the Userspace mode dial endpoints from the client's address if that address is local, as all
+	// of 127.0.0.0/8 is, so that endpoints see the real client. Default false: the system chooses the source. NFTables
 	// preserves the client's address regardless.
 	ClientAddress bool
-	// Extra returns the options of a service that Kubernetes has no field for. It is called whenever a service is set, and
-	// must return the same result for the same service. Default nil: no options.
+	// Extra returns the options of a service that Kubernetes has no field for. It is called whenever a service is set,
+	// and must return the same result for the same service. Default nil: no options.
 	Extra func(*clusterparts.Service) Extra
-	// Network is where the Userspace mode listens and dials, and where the NFTables mode serves health checks and loopback
-	// node ports. Default nil: the operating system's. With a NetNS, those two features require it.
+	// Network is where the Userspace mode listens and dials, and where the NFTables mode serves health checks and
+	// loopback node ports. Default nil: the operating system's. With a NetNS, those two features require it.
 	Network clusterparts.Network
 
 	// Logger gets the chosen mode, rejected services and repairs. Default: no logging.
@@ -110,15 +110,15 @@ type Config struct {
 
 // Extra holds per-service options that are not fields of a Service.
 type Extra struct {
-	// ByClient chooses the endpoint by a consistent hash of the client's address instead of at random. A client returns to
-	// the same endpoint without any per-client state, and a change moves only the share of the endpoint that is added or
-	// removed. Different nodes may choose differently. Up to 160 endpoints of equal weight get within 1 % of their share of
-	// addresses; beyond that, see Stats.Imbalance. In the kernel a frontend then takes 256 to 16,384 slots of about 100
-	// bytes, 100 or more for each endpoint. Session affinity takes precedence.
+	// ByClient chooses the endpoint by a consistent hash of the client's address instead of at random. A client returns
+	// to the same endpoint without any per-client state, and a change moves only the share of the endpoint that is
+	// added or removed. Different nodes may choose differently. Up to 160 endpoints of equal weight get within 1 % of
+	// their share of addresses; beyond that, see Stats.Imbalance. In the kernel a frontend then takes 256 to 16,384
+	// slots of about 100 bytes, 100 or more for each endpoint. Session affinity takes precedence.
 	ByClient bool
-	// ProxyProtocol starts each connection to an endpoint with a PROXY protocol (version 2) header that has the client's
-	// address. The endpoints must expect it. It applies only to TCP in the Userspace mode; the kernel preserves the client's
-	// address itself.
+	// ProxyProtocol starts each connection to an endpoint with a PROXY protocol (version 2) header that has the
+	// client's address. The endpoints must expect it. It applies only to TCP in the Userspace mode; the kernel
+	// preserves the client's address itself.
 	ProxyProtocol bool
 }
 

@@ -45,7 +45,12 @@ func TestProxyFollows(t *testing.T) {
 func TestDialerFollows(t *testing.T) {
 	watchtest.ConsumerVirtual(t, func(t *testing.T) watchtest.Consuming {
 		services := watchtest.NewSource(nil, func(i, n int) clusterparts.Service {
-			s := clusterparts.Service{Namespace: "d", Name: watchtest.Key(i), Headless: true, Annotations: clusterparts.Labels{"n": strconv.Itoa(n)}}
+			s := clusterparts.Service{
+				Namespace:   "d",
+				Name:        watchtest.Key(i),
+				Headless:    true,
+				Annotations: clusterparts.Labels{"n": strconv.Itoa(n)},
+			}
 			if n < 0 {
 				s.Affinity = time.Millisecond
 			}

@@ -9,12 +9,12 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// dataPlane forwards traffic, by nftables or in userspace. It knows only frontends, whose endpoints are already chosen, and
-// no two services share a frontend. Proxy calls its methods one at a time, except readCounters, addStats and
+// dataPlane forwards traffic, by nftables or in userspace. It knows only frontends, whose endpoints are already chosen,
+// and no two services share a frontend. Proxy calls its methods one at a time, except readCounters, addStats and
 // listProblems.
 type dataPlane interface {
-	// applyChange returns when c is in effect for new connections. After an error nothing has changed, and the change may be
-	// retried.
+	// applyChange returns when c is in effect for new connections. After an error nothing has changed, and the change
+	// may be retried.
 	applyChange(ctx context.Context, c change) error
 
 	// readCounters returns the connections (TCP, SCTP) or flows (UDP) that clients have started, by frontend.
@@ -27,8 +27,8 @@ type dataPlane interface {
 	// sync, that identifies the service that owned it.
 	wasAdopted(f *frontend) bool
 
-	// localAddrChecker returns a function, valid for one change, that reports local and broadcast addresses that the plane
-	// must not capture.
+	// localAddrChecker returns a function, valid for one change, that reports local and broadcast addresses that the
+	// plane must not capture.
 	localAddrChecker() func(netip.Addr) bool
 
 	// localAddrsVersion returns a number that grows whenever an address may have become local.
@@ -52,8 +52,9 @@ type change struct {
 	set     []frontend // new or changed, in any order
 	removed []frontendKey
 
-	// fullSync means that the frontends are complete after this change. The plane removes everything else, including what an
-	// earlier process left, and restores what is missing. It removes nothing adopted before the first full sync.
+	// fullSync means that the frontends are complete after this change. The plane removes everything else, including
+	// what an earlier process left, and restores what is missing. It removes nothing adopted before the first full
+	// sync.
 	fullSync bool
 
 	// all returns all frontends after the change, sorted by key. It is expensive.
@@ -87,8 +88,8 @@ type frontend struct {
 
 	affinity time.Duration // session affinity timeout, from a client's last new connection; 0 for none
 
-	// serving lists, sorted, the endpoints that may still have flows, whether or not they take new ones. A flow to any other
-	// is stale. It is set only for UDP.
+	// serving lists, sorted, the endpoints that may still have flows, whether or not they take new ones. A flow to any
+	// other is stale. It is set only for UDP.
 	serving []netip.AddrPort
 }
 

@@ -30,26 +30,28 @@ type DialerConfig struct {
 	// Client is the program's own address, which is passed to Admit. Default: none.
 	Client netip.Addr
 
-	// Admit is called before each connection, with the ctx of DialContext; an error rejects it. Default: all are allowed.
+	// Admit is called before each connection, with the ctx of DialContext; an error rejects it. Default: all are
+	// allowed.
 	Admit func(context.Context, Flow) error
 
 	// Fetch is for a Dialer that is given only some namespaces. It is called when a dialled name, or the target of an
-	// ExternalName service, could be that of a service which the Dialer lacks, or of one of its endpoints. The namespace is a
-	// DNS label in lower case and need not exist: for example.com it is "com". Fetch returns nil if there is nothing to wait
-	// for, or else a channel that is closed once the Dialer has the namespace's services. The dial waits for that until its
-	// ctx ends, and looks the name up afresh. Fetch must not block. It is called concurrently, with no lock held. Default: none.
+	// ExternalName service, could be that of a service which the Dialer lacks, or of one of its endpoints. The
+	// namespace is a DNS label in lower case and need not exist: for example.com it is "com". Fetch returns nil if
+	// there is nothing to wait for, or else a channel that is closed once the Dialer has the namespace's services. The
+	// dial waits for that until its ctx ends, and looks the name up afresh. Fetch must not block. It is called
+	// concurrently, with no lock held. Default: none.
 	Fetch func(namespace string) (fetched <-chan struct{})
 
 	// Network is where connections are made. Default: the operating system's.
 	Network clusterparts.Network
 }
 
-// Dialer is a client-side load balancer that dials services by name. Each connection goes to one of the service's endpoints,
-// or to another if that one does not answer. It needs no privileges, VIP or DNS, and has no goroutine. Provide the services
-// through Follow, or through SetService, DeleteService and Sync.
+// Dialer is a client-side load balancer that dials services by name. Each connection goes to one of the service's
+// endpoints, or to another if that one does not answer. It needs no privileges, VIP or DNS, and has no goroutine.
+// Provide the services through Follow, or through SetService, DeleteService and Sync.
 //
-// For HTTP, set http.Transport.DialContext to DialContext. For gRPC, wrap it in grpc.WithContextDialer and name the service
-// as "passthrough:///web.shop:80", because gRPC otherwise resolves the name by DNS first.
+// For HTTP, set http.Transport.DialContext to DialContext. For gRPC, wrap it in grpc.WithContextDialer and name the
+// service as "passthrough:///web.shop:80", because gRPC otherwise resolves the name by DNS first.
 type Dialer struct {
 	cfg    DialerConfig
 	dialer endpointDialer
@@ -104,7 +106,9 @@ func (s *serviceVersion) targetsFor(k targetSetKey, node, zone string) *targetSe
 		for _, ipv6 := range [2]bool{false, true} {
 			if ipv6 && k.v6 || !ipv6 && k.v4 {
 				use, _ := s.service.For(k.port, ipv6, node, zone, clusterparts.ToVIP)
-				use = slices.DeleteFunc(use, func(t clusterparts.Target) bool { return k.hostname != "" && t.Hostname != k.hostname })
+				use = slices.DeleteFunc(use, func(t clusterparts.Target) bool {
+					return k.hostname != "" && t.Hostname != k.hostname
+				})
 				l = append(l, convertTargets(use, ipv6, s.service.Namespace, node)...)
 			}
 		}
@@ -117,10 +121,20 @@ func (s *serviceVersion) targetsFor(k targetSetKey, node, zone string) *targetSe
 // NewDialer returns a Dialer without services.
 func NewDialer(cfg DialerConfig) (*Dialer, error) {
 	cfg.Domain = strings.ToLower(strings.Trim(cmp.Or(cfg.Domain, "cluster.local"), "."))
-	if cfg.Domain == "" || strings.Trim(cfg.Domain, "abcdefghijklmnopqrstuvwxyz0123456789-.") != "" || strings.Contains(cfg.Domain, "..") {
-		return nil, &clusterparts.FieldError{Object: "proxy.DialerConfig", Path: "Domain", Reason: "must be a domain name"}
+	if cfg.Domain == "" || strings.Trim(cfg.Domain, "abcdefghijklmnopqrstuvwxyz0123456789-.") != "" ||
+		strings.Contains(cfg.Domain, "..") {
+		return nil, &clusterparts.FieldError{
+			Object: "proxy.DialerConfig",
+			Path:   "Domain",
+			Reason: "must be a domain name",
+		}
 	}
-	d := &Dialer{cfg: cfg, synced: make(chan struct{}), services: map[string]*serviceVersion{}, vips: map[netip.Addr][]string{}}
+	d := &Dialer{
+		cfg:      cfg,
+		synced:   make(chan struct{}),
+		services: map[string]*serviceVersion{},
+		vips:     map[netip.Addr][]string{},
+	}
 	d.dialer = endpointDialer{net: cfg.Network, admit: cfg.Admit, retried: func() { d.retried.Add(1) }}
 	if cfg.Network == nil {
 		d.dialer.net = clusterparts.SystemNetwork{}
@@ -153,7 +167,9 @@ type DialerStats struct {
 func (d *Dialer) Stats() DialerStats {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
-	return DialerStats{len(d.services), d.dials.Load(), d.retried.Load(), d.denied.Load(), d.failed.Load(), d.refused.Load()}
+	return DialerStats{
+		len(d.services), d.dials.Load(), d.retried.Load(), d.denied.Load(), d.failed.Load(), d.refused.Load(),
+	}
 }
 
 // SetService adds or updates a service with its slices. An invalid service is rejected with joined
@@ -164,7 +180,11 @@ func (d *Dialer) SetService(s clusterparts.Service) error {
 		return err
 	}
 	key := s.Key()
-	n := &serviceVersion{service: s, affinities: &portAffinities{port: map[string]*affinityTable{}}, targetSets: map[targetSetKey]*targetSet{}}
+	n := &serviceVersion{
+		service:    s,
+		affinities: &portAffinities{port: map[string]*affinityTable{}},
+		targetSets: map[targetSetKey]*targetSet{},
+	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if old := d.services[key]; old != nil {
@@ -205,10 +225,10 @@ func (d *Dialer) unindexVIPs(key string, old *serviceVersion) {
 //
 //	web.shop:80   web.shop.svc:http   web.shop.svc.cluster.local:80   10.96.0.10:80 (a VIP)   web-0.web.shop:80 (one endpoint)
 //
-// For a service of type ExternalName, the name that it points to is dialled, whether or not that is a service. Any other
-// address is dialled directly, so one Dialer can serve a whole program; but a name that ends in .svc or in the cluster's
-// domain must be a service. DialContext waits for the first Sync. The error matches ErrNoService, ErrNoEndpoints, ErrDenied,
-// or the error of the last endpoint tried.
+// For a service of type ExternalName, the name that it points to is dialled, whether or not that is a service. Any
+// other address is dialled directly, so one Dialer can serve a whole program; but a name that ends in .svc or in the
+// cluster's domain must be a service. DialContext waits for the first Sync. The error matches ErrNoService,
+// ErrNoEndpoints, ErrDenied, or the error of the last endpoint tried.
 func (d *Dialer) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	var proto clusterparts.Protocol
 	want := targetSetKey{v4: true, v6: true}
@@ -262,7 +282,9 @@ func (d *Dialer) DialContext(ctx context.Context, network, address string) (net.
 }
 
 // fetchAndResolveRoute is resolveRoute after fetching the namespaces that host leads to, each at most once.
-func (d *Dialer) fetchAndResolveRoute(ctx context.Context, host, port string, proto clusterparts.Protocol, want targetSetKey) (*route, string, error) {
+func (d *Dialer) fetchAndResolveRoute(
+	ctx context.Context, host, port string, proto clusterparts.Protocol, want targetSetKey,
+) (*route, string, error) {
 	var asked []string
 	for {
 		r, unknown, err := d.resolveRoute(host, port, proto, want)
@@ -290,16 +312,19 @@ func (d *Dialer) namespaceOf(host string) string {
 	host = strings.TrimSuffix(strings.ToLower(strings.TrimSuffix(host, ".")), "."+d.cfg.Domain)
 	labels := strings.Split(strings.TrimSuffix(host, ".svc"), ".")
 	if len(labels) < 2 || len(labels) > 3 || slices.ContainsFunc(labels, func(l string) bool {
-		return l == "" || len(l) > 63 || l[0] == '-' || l[len(l)-1] == '-' || strings.Trim(l, "abcdefghijklmnopqrstuvwxyz0123456789-") != ""
+		return l == "" || len(l) > 63 || l[0] == '-' || l[len(l)-1] == '-' ||
+			strings.Trim(l, "abcdefghijklmnopqrstuvwxyz0123456789-") != ""
 	}) {
 		return ""
 	}
 	return labels[len(labels)-1]
 }
 
-// resolveRoute finds the service and port of an address. If it belongs to no service, r is nil and plain is the host to dial
-// directly or, with an error, the name of the service that is missing.
-func (d *Dialer) resolveRoute(host, port string, proto clusterparts.Protocol, want targetSetKey) (r *route, plain string, err error) {
+// resolveRoute finds the service and port of an address. If it belongs to no service, r is nil and plain is the host to
+// dial directly or, with an error, the name of the service that is missing.
+func (d *Dialer) resolveRoute(
+	host, port string, proto clusterparts.Protocol, want targetSetKey,
+) (r *route, plain string, err error) {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
 	if a, err := netip.ParseAddr(host); err == nil {
@@ -336,25 +361,28 @@ func (d *Dialer) resolveRoute(host, port string, proto clusterparts.Protocol, wa
 	return nil, "", fmt.Errorf("%w: too many aliases, the last one of %s", ErrNoService, host)
 }
 
-// parseServiceName parses a host name as that of a service or of one of its endpoints. certain is true if the name can be
-// nothing else.
+// parseServiceName parses a host name as that of a service or of one of its endpoints. certain is true if the name can
+// be nothing else.
 func (d *Dialer) parseServiceName(host string) (key, hostname string, certain bool) {
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
 	short, certain := strings.CutSuffix(host, "."+d.cfg.Domain)
 	short, svc := strings.CutSuffix(short, ".svc")
 	name, namespace, _ := strings.Cut(short, ".")
-	if service, rest, ok := strings.Cut(namespace, "."); ok && (svc || !certain && d.hasHostname(rest+"/"+service, name)) {
+	service, rest, ok := strings.Cut(namespace, ".")
+	if ok && (svc || !certain && d.hasHostname(rest+"/"+service, name)) {
 		return rest + "/" + service, name, svc
 	}
 	return namespace + "/" + name, "", certain || svc
 }
 
-// hasHostname reports whether a service has an endpoint of that name. Otherwise three labels are left to the resolver, as a
-// pod's search domains would leave them. It requires d.mu, at least for reading.
+// hasHostname reports whether a service has an endpoint of that name. Otherwise three labels are left to the resolver,
+// as a pod's search domains would leave them. It requires d.mu, at least for reading.
 func (d *Dialer) hasHostname(key, hostname string) bool {
 	s := d.services[key]
 	return s != nil && slices.ContainsFunc(s.service.Slices, func(sl *clusterparts.EndpointSlice) bool {
-		return sl != nil && slices.ContainsFunc(sl.Endpoints, func(e clusterparts.Endpoint) bool { return e.Hostname == hostname })
+		return sl != nil && slices.ContainsFunc(sl.Endpoints, func(e clusterparts.Endpoint) bool {
+			return e.Hostname == hostname
+		})
 	})
 }
 
@@ -362,7 +390,8 @@ func findServicePort(s *clusterparts.Service, port string, proto clusterparts.Pr
 	n, err := strconv.ParseUint(port, 10, 16)
 	for i := range s.Ports {
 		p := &s.Ports[i]
-		if cmp.Or(p.Protocol, clusterparts.TCP) == proto && (err == nil && uint64(p.Port) == n || err != nil && p.Name == port) {
+		if cmp.Or(p.Protocol, clusterparts.TCP) == proto &&
+			(err == nil && uint64(p.Port) == n || err != nil && p.Name == port) {
 			return p
 		}
 	}
@@ -373,7 +402,12 @@ func findServicePort(s *clusterparts.Service, port string, proto clusterparts.Pr
 func (d *Dialer) newServiceRoute(key string, p *clusterparts.ServicePort, want targetSetKey) *route {
 	s := d.services[key]
 	want.port = p.Name
-	r := &route{service: key, proto: cmp.Or(p.Protocol, clusterparts.TCP), affinity: s.service.Affinity, clients: s.affinities.tableForPort(p.Name)}
+	r := &route{
+		service:  key,
+		proto:    cmp.Or(p.Protocol, clusterparts.TCP),
+		affinity: s.service.Affinity,
+		clients:  s.affinities.tableForPort(p.Name),
+	}
 	if len(s.service.VIPs) > 0 {
 		r.vip = netip.AddrPortFrom(s.service.VIPs[0], p.Port)
 	}

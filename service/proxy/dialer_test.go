@@ -55,7 +55,8 @@ func TestDialerNames(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		done := make(chan error)
 		go func() {
-			done <- d.Follow(ctx, clusterparts.Of(clusterparts.Service.Key, s, lone, set, alias("out", "plain"), alias("in", "out.default.svc"),
+			done <- d.Follow(ctx, clusterparts.Of(clusterparts.Service.Key, s, lone, set, alias("out", "plain"),
+				alias("in", "out.default.svc"),
 				alias("other", "web.default.svc.cluster.local."), alias("circle", "circle.default")))
 		}()
 		for addr, want := range map[string]string{
@@ -138,15 +139,19 @@ func TestDialerAffinityAndAdmit(t *testing.T) {
 		s := serviceAt("10.96.0.10", 80, "", eps...)
 		s.Affinity = time.Hour
 		deny := false
-		d := newDialer(t, DialerConfig{Network: n.Host("client"), Client: netip.MustParseAddr("10.0.0.1"), Admit: func(_ context.Context, f Flow) error {
-			if f.Client.Addr() != netip.MustParseAddr("10.0.0.1") || f.Service != "default/web" {
-				t.Errorf("asked about %+v", f)
-			}
-			if deny {
-				return io.ErrClosedPipe
-			}
-			return nil
-		}})
+		d := newDialer(t, DialerConfig{
+			Network: n.Host("client"),
+			Client:  netip.MustParseAddr("10.0.0.1"),
+			Admit: func(_ context.Context, f Flow) error {
+				if f.Client.Addr() != netip.MustParseAddr("10.0.0.1") || f.Service != "default/web" {
+					t.Errorf("asked about %+v", f)
+				}
+				if deny {
+					return io.ErrClosedPipe
+				}
+				return nil
+			},
+		})
 		if err := d.SetService(s); err != nil {
 			t.Fatal(err)
 		}
@@ -175,7 +180,8 @@ func TestDialerAffinityAndAdmit(t *testing.T) {
 			t.Errorf("after affinity was over, always %v", seen)
 		}
 		deny = true
-		if _, err := d.DialContext(t.Context(), "tcp", "web.default:80"); !errors.Is(err, ErrDenied) || !errors.Is(err, io.ErrClosedPipe) {
+		_, err := d.DialContext(t.Context(), "tcp", "web.default:80")
+		if !errors.Is(err, ErrDenied) || !errors.Is(err, io.ErrClosedPipe) {
 			t.Errorf("denied: %v", err)
 		}
 		if st := d.Stats(); st != (DialerStats{Services: 1, Dials: 62, Denied: 1}) {
@@ -216,7 +222,8 @@ func TestDialerFailsOverWithinDeadline(t *testing.T) {
 		}
 		// A slow endpoint is abandoned for others, but retried if they refuse.
 		n.SetLink("client", "alive", memnet.Link{Latency: 2 * time.Second})
-		if err := d.SetService(serviceAt("10.96.0.10", 80, "", eps[2], netip.AddrPortFrom(n.Host("empty").Addr(), 80))); err != nil {
+		err := d.SetService(serviceAt("10.96.0.10", 80, "", eps[2], netip.AddrPortFrom(n.Host("empty").Addr(), 80)))
+		if err != nil {
 			t.Fatal(err)
 		}
 		for range 10 {
@@ -236,7 +243,9 @@ func TestDialerInHTTP(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.Host) })}
+	srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		io.WriteString(w, r.Host)
+	})}
 	done := make(chan struct{})
 	go func() { srv.Serve(l); close(done) }()
 	defer func() { srv.Close(); <-done }()
@@ -255,8 +264,8 @@ func TestDialerInHTTP(t *testing.T) {
 	}
 }
 
-// HTTP/2, and thus gRPC, multiplexes requests on one connection. That connection lasts as long as its endpoint, and the next
-// one goes to a current endpoint.
+// HTTP/2, and thus gRPC, multiplexes requests on one connection. That connection lasts as long as its endpoint, and the
+// next one goes to a current endpoint.
 func TestDialerHTTP2(t *testing.T) {
 	leak.Check(t)
 	serve := func(name string) (*http.Server, netip.AddrPort) {
@@ -264,9 +273,12 @@ func TestDialerHTTP2(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s := &http.Server{Protocols: new(http.Protocols), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			fmt.Fprint(w, name, " ", r.Proto, " ", r.Host)
-		})}
+		s := &http.Server{
+			Protocols: new(http.Protocols),
+			Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				fmt.Fprint(w, name, " ", r.Proto, " ", r.Host)
+			}),
+		}
 		s.Protocols.SetUnencryptedHTTP2(true)
 		var wg sync.WaitGroup
 		wg.Go(func() { s.Serve(l) })
@@ -378,7 +390,10 @@ func TestDialerFetch(t *testing.T) {
 				defer l.Close()
 				s := serviceAt("10.96.0.10", 80, "", netip.AddrPortFrom(n.Host("backend").Addr(), 80))
 				s.Slices[0].Endpoints[0].Hostname = "web-0"
-				services := map[string]clusterparts.Service{"default": s, "bank": {Namespace: "bank", Name: "alias", ExternalName: "web.default.svc"}}
+				services := map[string]clusterparts.Service{
+					"default": s,
+					"bank":    {Namespace: "bank", Name: "alias", ExternalName: "web.default.svc"},
+				}
 				var d *Dialer
 				var fetched []string
 				d = newDialer(t, DialerConfig{Network: n.Host("client"), Fetch: func(namespace string) <-chan struct{} {

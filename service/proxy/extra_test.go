@@ -18,7 +18,10 @@ import (
 func TestRendezvous(t *testing.T) {
 	c := &targetSet{byClient: true}
 	for i, weight := range []uint8{1, 3, 1, 2, 1} {
-		c.targets = append(c.targets, target{addr: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(i)}), 80), weight: weight})
+		c.targets = append(c.targets, target{
+			addr:   netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(i)}), 80),
+			weight: weight,
+		})
 	}
 	less := &targetSet{byClient: true, targets: c.targets[:4]}
 	const n = 80_000
@@ -46,9 +49,13 @@ func TestUserspaceByClient(t *testing.T) {
 		var eps []netip.AddrPort
 		for i := range 4 {
 			b := serveTCP(t, n.Host(fmt.Sprint("backend", i)), fmt.Sprint(i), ":80")
-			eps = append(eps, netip.AddrPortFrom(n.Host(fmt.Sprint("backend", i)).Addr(), unmappedAddrPort(b.Addr()).Port()))
+			eps = append(eps, netip.AddrPortFrom(n.Host(fmt.Sprint("backend", i)).Addr(),
+				unmappedAddrPort(b.Addr()).Port()))
 		}
-		p := openUser(t, Config{Network: n.Host("proxy"), Extra: func(*clusterparts.Service) Extra { return Extra{ByClient: true} }})
+		p := openUser(t, Config{
+			Network: n.Host("proxy"),
+			Extra:   func(*clusterparts.Service) Extra { return Extra{ByClient: true} },
+		})
 		mustSet(t, p, serviceAt(vip, 80, "", eps...))
 		seen := map[string]bool{}
 		for i := range 30 {
@@ -95,7 +102,10 @@ func TestUserspaceProxyProtocol(t *testing.T) {
 		}
 	})
 	t.Cleanup(b.stop)
-	p := openUser(t, Config{Network: n.Host("proxy"), Extra: func(s *clusterparts.Service) Extra { return Extra{ProxyProtocol: s.Name == "web"} }})
+	p := openUser(t, Config{
+		Network: n.Host("proxy"),
+		Extra:   func(s *clusterparts.Service) Extra { return Extra{ProxyProtocol: s.Name == "web"} },
+	})
 	mustSet(t, p, serviceAt(vip, 80, "", netip.AddrPortFrom(n.Host("backend").Addr(), 80)))
 	got, err := readGreeting(n.Host("client"), vip+":80")
 	var client, asked string

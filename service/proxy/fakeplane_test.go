@@ -137,7 +137,10 @@ func (f *fakePlane) names() []string {
 func openFake(t *testing.T, cfg Config) (*Proxy, *fakePlane) {
 	t.Helper()
 	f := &fakePlane{t: t, have: map[frontendKey]frontend{}, least: 1 << 30}
-	p, err := openWithPlane(cfg, NFTables, func(cfg Config, _ lockFunc) (dataPlane, error) { f.cfg = cfg; return f, nil })
+	p, err := openWithPlane(cfg, NFTables, func(cfg Config, _ lockFunc) (dataPlane, error) {
+		f.cfg = cfg
+		return f, nil
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -147,7 +150,12 @@ func openFake(t *testing.T, cfg Config) (*Proxy, *fakePlane) {
 
 // namedService is a service with one VIP and port 80.
 func namedService(name, vip string) clusterparts.Service {
-	return clusterparts.Service{Namespace: "default", Name: name, VIPs: []netip.Addr{netip.MustParseAddr(vip)}, Ports: []clusterparts.ServicePort{{Port: 80}}}
+	return clusterparts.Service{
+		Namespace: "default",
+		Name:      name,
+		VIPs:      []netip.Addr{netip.MustParseAddr(vip)},
+		Ports:     []clusterparts.ServicePort{{Port: 80}},
+	}
 }
 
 func wantNames(t *testing.T, f *fakePlane, want ...string) {

@@ -20,7 +20,11 @@ func newServiceSource() *watch.Set[clusterparts.Service] { return &watch.Set[clu
 func TestFollow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, f := openFake(t, Config{})
-		if err := p.Apply(t.Context(), []clusterparts.Service{namedService("a", "10.96.0.1"), namedService("old", "10.96.0.2")}); err != nil {
+		err := p.Apply(t.Context(), []clusterparts.Service{
+			namedService("a", "10.96.0.1"),
+			namedService("old", "10.96.0.2"),
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
 		src := newServiceSource()
@@ -161,8 +165,8 @@ func TestFollowAgain(t *testing.T) {
 	})
 }
 
-// If Follow ends before Synced, its partial snapshot is applied with the next change. Here it moves an address to another
-// service.
+// If Follow ends before Synced, its partial snapshot is applied with the next change. Here it moves an address to
+// another service.
 func TestSetAfterHalfSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, f := openFake(t, Config{})

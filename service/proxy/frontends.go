@@ -11,8 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
-// buildFrontends returns the frontends of a service on this node, sorted by key, and an error for each field that cannot be
-// served.
+// buildFrontends returns the frontends of a service on this node, sorted by key, and an error for each field that
+// cannot be served.
 func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, faults []error) {
 	service := s.Key()
 	bad := func(reason, format string, args ...any) {
@@ -71,8 +71,17 @@ func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, fault
 				continue
 			}
 			taken[key] = true
-			f := frontend{frontendKey: key, service: service, port: p.Name, field: at.field, published: at.published, sources: at.sources,
-				affinity: s.Affinity, byClient: extra.ByClient, proxyProtocol: extra.ProxyProtocol && key.proto == clusterparts.TCP && cfg.Mode == Userspace}
+			f := frontend{
+				frontendKey:   key,
+				service:       service,
+				port:          p.Name,
+				field:         at.field,
+				published:     at.published,
+				sources:       at.sources,
+				affinity:      s.Affinity,
+				byClient:      extra.ByClient,
+				proxyProtocol: extra.ProxyProtocol && key.proto == clusterparts.TCP && cfg.Mode == Userspace,
+			}
 			if !at.published {
 				out = append(out, f.withTargets(s, cfg, clusterparts.ToVIP))
 				continue
@@ -138,11 +147,20 @@ func servedAddrs(s *clusterparts.Service, cfg *Config, sources []netip.Prefix) (
 		if isSpecialAddr(a) {
 			continue
 		}
-		all = append(all, serviceAddr{addr: a.Unmap(), field: fmt.Sprintf("status.loadBalancer.ingress[%d]", i), published: true, sources: disjointPrefixes(sources, a.Unmap().Is6())})
+		all = append(all, serviceAddr{
+			addr:      a.Unmap(),
+			field:     fmt.Sprintf("status.loadBalancer.ingress[%d]", i),
+			published: true,
+			sources:   disjointPrefixes(sources, a.Unmap().Is6()),
+		})
 	}
 	for i, a := range s.ExternalIPs {
 		if inAnyPrefix(cfg.External, a.Unmap()) && !isSpecialAddr(a) {
-			all = append(all, serviceAddr{addr: a.Unmap(), field: fmt.Sprintf("spec.externalIPs[%d]", i), published: true})
+			all = append(all, serviceAddr{
+				addr:      a.Unmap(),
+				field:     fmt.Sprintf("spec.externalIPs[%d]", i),
+				published: true,
+			})
 		}
 	}
 	for _, a := range cfg.NodeAddrs {
@@ -217,7 +235,9 @@ func unservedFields(s *clusterparts.Service, cfg *Config) (fields []string) {
 		name   string
 		wanted bool
 	}{
-		{"spec.externalIPs", slices.ContainsFunc(s.ExternalIPs, func(a netip.Addr) bool { return !inAnyPrefix(cfg.External, a.Unmap()) || isSpecialAddr(a) })},
+		{"spec.externalIPs", slices.ContainsFunc(s.ExternalIPs, func(a netip.Addr) bool {
+			return !inAnyPrefix(cfg.External, a.Unmap()) || isSpecialAddr(a)
+		})},
 		{"spec.healthCheckNodePort", s.HealthCheckNodePort != 0 && !servesHealthCheck(s, cfg)},
 		{"spec.ports[].nodePort", len(cfg.NodeAddrs) == 0 &&
 			slices.ContainsFunc(s.Ports, func(p clusterparts.ServicePort) bool { return p.NodePort != 0 })},
@@ -287,7 +307,9 @@ func ipProtocolNumber(p clusterparts.Protocol) uint8 {
 }
 
 func (f *frontend) equal(g *frontend) bool {
-	return f.frontendKey == g.frontendKey && f.service == g.service && f.port == g.port && f.verdict == g.verdict && f.foreign == g.foreign &&
-		f.affinity == g.affinity && f.byClient == g.byClient && f.proxyProtocol == g.proxyProtocol && f.published == g.published &&
+	return f.frontendKey == g.frontendKey && f.service == g.service && f.port == g.port && f.verdict == g.verdict &&
+		f.foreign == g.foreign &&
+		f.affinity == g.affinity && f.byClient == g.byClient && f.proxyProtocol == g.proxyProtocol &&
+		f.published == g.published &&
 		slices.Equal(f.sources, g.sources) && slices.Equal(f.targets, g.targets) && slices.Equal(f.serving, g.serving)
 }

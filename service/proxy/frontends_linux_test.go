@@ -9,14 +9,21 @@ import (
 
 func TestKernelOtherProxyWithinVIPs(t *testing.T) {
 	l := newLab(t, 2)
-	cfg := Config{OnClose: Keep, Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")}, VIPs: []netip.Prefix{netip.MustParsePrefix("10.96.0.0/16"), netip.MustParsePrefix("fd96::/112")}}
+	cfg := Config{
+		OnClose: Keep,
+		Inside:  []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")},
+		VIPs:    []netip.Prefix{netip.MustParsePrefix("10.96.0.0/16"), netip.MustParsePrefix("fd96::/112")},
+	}
 	l.apply(l.open(Config{Table: "other"}), web(l.endpoints[0], l.endpoints6[0]))
 	p, ours, theirs := l.open(cfg), web(l.endpoints[1], l.endpoints6[1]), web() // the later table's rules run first
 	theirs.Labels = clusterparts.Labels{clusterparts.LabelServiceProxyName: "other"}
 	setAndCheck := func(s clusterparts.Service, pod, frontends int) {
 		t.Helper()
 		l.set(p, s)
-		for vip, want := range map[string][2]string{vip4: {l.endpoints[pod].Addr.String(), "10.9.0.2"}, vip6: {l.endpoints6[pod].Addr.String(), "fd09::2"}} {
+		for vip, want := range map[string][2]string{
+			vip4: {l.endpoints[pod].Addr.String(), "10.9.0.2"},
+			vip6: {l.endpoints6[pod].Addr.String(), "fd09::2"},
+		} {
 			if server, saw, err := askTCP(l.client, vip); [2]string{server, saw} != want {
 				t.Errorf("%s: %s saw %s, %v; want %v", vip, server, saw, err, want)
 			}
@@ -24,7 +31,8 @@ func TestKernelOtherProxyWithinVIPs(t *testing.T) {
 		if drift, err := p.Verify(t.Context()); len(drift) > 0 || err != nil {
 			t.Errorf("drift: %v, %v", drift, err)
 		}
-		if counters, _ := p.Counters(t.Context()); len(counters) != frontends || p.Stats().Fronts != frontends || p.Stats().Repairs > 0 {
+		counters, _ := p.Counters(t.Context())
+		if len(counters) != frontends || p.Stats().Fronts != frontends || p.Stats().Repairs > 0 {
 			t.Errorf("%d counters, %+v; want %d frontends", len(counters), p.Stats(), frontends)
 		}
 	}

@@ -18,7 +18,9 @@ func TestServiceOfAnotherProxyIsLeftAlone(t *testing.T) {
 		}
 	}
 	cfg := nodeConfig("here", "")
-	s.Labels, s.ExternalPolicy, s.HealthCheckNodePort = clusterparts.Labels{clusterparts.LabelServiceProxyName: "x"}, clusterparts.PolicyLocal, 30081
+	s.Labels = clusterparts.Labels{clusterparts.LabelServiceProxyName: "x"}
+	s.ExternalPolicy = clusterparts.PolicyLocal
+	s.HealthCheckNodePort = 30081
 	if servesHealthCheck(&s, &cfg) || unservedFields(&s, &cfg) != nil {
 		t.Error("its health check is not left alone")
 	}

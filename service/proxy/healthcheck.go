@@ -85,7 +85,11 @@ func (h *healthChecks) set(s *clusterparts.Service) {
 		c = nil
 	}
 	if c == nil && !h.closed {
-		c = &healthCheck{service: clusterparts.Service{Namespace: s.Namespace, Name: s.Name}, port: s.HealthCheckNodePort, failing: &h.failing}
+		c = &healthCheck{
+			service: clusterparts.Service{Namespace: s.Namespace, Name: s.Name},
+			port:    s.HealthCheckNodePort,
+			failing: &h.failing,
+		}
 		h.checks[s.Key()] = c
 		h.startServer(c)
 	}
@@ -147,7 +151,8 @@ func (h *healthChecks) serveOrRetry(c *healthCheck, at string, l net.Listener, e
 			return
 		}
 		if !logged {
-			h.cfg.Logger.Warn("proxy: cannot serve the health check, retrying", "service", c.service.Key(), "address", at, "error", err)
+			h.cfg.Logger.Warn("proxy: cannot serve the health check, retrying",
+				"service", c.service.Key(), "address", at, "error", err)
 		}
 		if !retry.Sleep(c.ctx, time.Second) {
 			return
@@ -164,7 +169,8 @@ func (h *healthChecks) acceptCheckers(c *healthCheck, l net.Listener) error {
 		if err == nil {
 			backoff.Reset()
 			h.wg.Go(func() { c.serveConn(conn) })
-		} else if errors.Is(err, net.ErrClosed) || !retry.Sleep(c.ctx, backoff.Next()) { // else most likely out of file descriptors
+		} else if errors.Is(err, net.ErrClosed) || !retry.Sleep(c.ctx, backoff.Next()) {
+			// Else most likely out of file descriptors.
 			return err
 		}
 	}
@@ -204,8 +210,8 @@ func (c *healthCheck) serveConn(conn net.Conn) {
 	}
 }
 
-// countLocalEndpoints counts the ready endpoints that serve a port of the service, on a node or on all nodes if node is empty, by
-// familyIndex.
+// countLocalEndpoints counts the ready endpoints that serve a port of the service, on a node or on all nodes if node is
+// empty, by familyIndex.
 func countLocalEndpoints(s *clusterparts.Service, node string) (count [2]int64) {
 	here := map[netip.Addr]bool{}
 	for _, sl := range s.Slices {
@@ -227,7 +233,8 @@ func countLocalEndpoints(s *clusterparts.Service, node string) (count [2]int64) 
 func servesAnyPort(sl *clusterparts.EndpointSlice, ports []clusterparts.ServicePort) bool {
 	for _, have := range sl.Ports {
 		for _, want := range ports {
-			if have.Port != 0 && have.Name == want.Name && cmp.Or(have.Protocol, clusterparts.TCP) == cmp.Or(want.Protocol, clusterparts.TCP) {
+			if have.Port != 0 && have.Name == want.Name &&
+				cmp.Or(have.Protocol, clusterparts.TCP) == cmp.Or(want.Protocol, clusterparts.TCP) {
 				return true
 			}
 		}
@@ -235,8 +242,8 @@ func servesAnyPort(sl *clusterparts.EndpointSlice, ports []clusterparts.ServiceP
 	return false
 }
 
-// answer is kube-proxy's, with the number of local endpoints in the family of the address that was asked: 200 if there are
-// any and the rules are up to date, otherwise 503.
+// answer is kube-proxy's, with the number of local endpoints in the family of the address that was asked: 200 if there
+// are any and the rules are up to date, otherwise 503.
 func (c *healthCheck) answer(request *http.Request, at net.Addr) *http.Response {
 	n, healthy := c.local[familyIndex(unmappedAddrPort(at).Addr())].Load(), !c.failing.Load()
 	var body bytes.Buffer
@@ -246,8 +253,13 @@ func (c *healthCheck) answer(request *http.Request, at net.Addr) *http.Response 
 		"serviceProxyHealthy": healthy,
 	})
 	response := &http.Response{
-		StatusCode: http.StatusOK, ProtoMajor: 1, ProtoMinor: min(request.ProtoMinor, 1), Request: request,
-		Close: request.Close || !request.ProtoAtLeast(1, 1), ContentLength: int64(body.Len()), Body: io.NopCloser(&body),
+		StatusCode:    http.StatusOK,
+		ProtoMajor:    1,
+		ProtoMinor:    min(request.ProtoMinor, 1),
+		Request:       request,
+		Close:         request.Close || !request.ProtoAtLeast(1, 1),
+		ContentLength: int64(body.Len()),
+		Body:          io.NopCloser(&body),
 		Header: http.Header{
 			"Content-Type":                     {"application/json"},
 			"Date":                             {time.Now().UTC().Format(http.TimeFormat)},

@@ -17,7 +17,10 @@ func TestKernelHealthPorts(t *testing.T) {
 	p := l.open(Config{NodeAddrs: []netip.Addr{netip.MustParseAddr("10.9.0.1")}, Network: l.node})
 	of := func(name string, vip byte, port uint16) clusterparts.Service {
 		s := web(l.endpoints...)
-		s.Name, s.VIPs, s.ExternalPolicy, s.HealthCheckNodePort = name, []netip.Addr{netip.AddrFrom4([4]byte{10, 96, 0, vip})}, clusterparts.PolicyLocal, port
+		s.Name = name
+		s.VIPs = []netip.Addr{netip.AddrFrom4([4]byte{10, 96, 0, vip})}
+		s.ExternalPolicy = clusterparts.PolicyLocal
+		s.HealthCheckNodePort = port
 		return s
 	}
 	other, err := l.node.Listen(t.Context(), "tcp", "10.9.0.1:30081")
@@ -64,13 +67,18 @@ func TestKernelHealthWithoutNode(t *testing.T) {
 	if _, _, err := askTCP(l.client, "203.0.113.7:80"); err != nil {
 		t.Error(err)
 	}
-	l.wantHealth(`200 OK {"localEndpoints":1,"service":{"name":"web","namespace":"default"},"serviceProxyHealthy":true}`)
+	l.wantHealth(
+		`200 OK {"localEndpoints":1,"service":{"name":"web","namespace":"default"},"serviceProxyHealthy":true}`,
+	)
 }
 
 // A health check succeeds only in a family with local endpoints, and only once the rules are in effect.
 func TestKernelHealthByFamily(t *testing.T) {
 	l := newLab(t, 1)
-	p := l.open(Config{NodeAddrs: []netip.Addr{netip.MustParseAddr("10.9.0.1"), netip.MustParseAddr("fd09::1")}, Network: l.node})
+	p := l.open(Config{
+		NodeAddrs: []netip.Addr{netip.MustParseAddr("10.9.0.1"), netip.MustParseAddr("fd09::1")},
+		Network:   l.node,
+	})
 	s := web(l.endpoints...)
 	s.ExternalPolicy, s.HealthCheckNodePort = clusterparts.PolicyLocal, 30081
 	if err := p.setServices(t.Context(), []clusterparts.Service{s}, true); err != nil {

@@ -49,7 +49,8 @@ func TestHealthCheckConnections(t *testing.T) {
 				reply, err := io.ReadAll(client)
 				wg.Wait()
 				got := regexp.MustCompile(`HTTP/1[^\r]*`).FindAllString(string(reply), -1)
-				if err != nil || !slices.Equal(got, tc.want) || strings.Count(string(reply), "localEndpoints") != tc.bodies {
+				if err != nil || !slices.Equal(got, tc.want) ||
+					strings.Count(string(reply), "localEndpoints") != tc.bodies {
 					t.Errorf("got %q, %v; want %q with %d bodies", reply, err, tc.want, tc.bodies)
 				}
 				if open := time.Since(began); open != tc.open || len(c.sockets) != 0 {
@@ -73,7 +74,8 @@ func TestHealthCheckCountsEndpointsThatServeAPort(t *testing.T) {
 	c.local[0].Store(countLocalEndpoints(&s, "")[0])
 	response := c.answer(&http.Request{}, ipv4Conn{}.LocalAddr())
 	defer response.Body.Close()
-	if body, _ := io.ReadAll(response.Body); response.StatusCode != http.StatusServiceUnavailable || !strings.Contains(string(body), `"localEndpoints":0`) {
+	body, _ := io.ReadAll(response.Body)
+	if response.StatusCode != http.StatusServiceUnavailable || !strings.Contains(string(body), `"localEndpoints":0`) {
 		t.Errorf("the answer is %d %s", response.StatusCode, body)
 	}
 }

@@ -12,14 +12,22 @@ import (
 // leastKernel is the first that can reject packets in the prerouting hook.
 var leastKernel = nft.KernelVersion{5, 9}
 
-// buildTrialPlan returns a table with every kind of rule that services can add, so that a kernel that lacks a feature fails
-// Open and not some later Set.
+// buildTrialPlan returns a table with every kind of rule that services can add, so that a kernel that lacks a feature
+// fails Open and not some later Set.
 func buildTrialPlan(cfg *Config) *nft.Plan {
 	var fs []frontend
 	for _, a := range []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")} {
-		for i, f := range []frontend{{affinity: time.Minute}, {byClient: true}, {published: true, sources: []netip.Prefix{netip.PrefixFrom(a, 24).Masked()}}} {
-			f.frontendKey, f.verdict = frontendKey{proto: clusterparts.TCP, addr: netip.AddrPortFrom(a, uint16(i+1))}, clusterparts.Serve
-			f.targets = []target{{addr: netip.AddrPortFrom(a.Next(), 1), weight: 1, local: true}, {addr: netip.AddrPortFrom(a.Next(), 2), weight: 3}}
+		for i, f := range []frontend{
+			{affinity: time.Minute},
+			{byClient: true},
+			{published: true, sources: []netip.Prefix{netip.PrefixFrom(a, 24).Masked()}},
+		} {
+			f.frontendKey = frontendKey{proto: clusterparts.TCP, addr: netip.AddrPortFrom(a, uint16(i+1))}
+			f.verdict = clusterparts.Serve
+			f.targets = []target{
+				{addr: netip.AddrPortFrom(a.Next(), 1), weight: 1, local: true},
+				{addr: netip.AddrPortFrom(a.Next(), 2), weight: 3},
+			}
 			fs = append(fs, f)
 		}
 	}

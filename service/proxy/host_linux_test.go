@@ -32,7 +32,8 @@ func TestKernelAutoAfterFailedTrial(t *testing.T) {
 			return nil, errors.Join(errors.New("trial"), nft.TryPlan(cfg.NetNS, plan))
 		})
 	}
-	if _, err := openWithFallback(Config{Table: "t", NetNS: l.node.Path()}, failTrial); !errors.Is(err, errors.ErrUnsupported) {
+	if _, err := openWithFallback(Config{Table: "t", NetNS: l.node.Path()}, failTrial); !errors.Is(err,
+		errors.ErrUnsupported) {
 		t.Errorf("with a NetNS: %v", err)
 	}
 	l.open(Config{})

@@ -26,7 +26,8 @@ func TestKernelInvalid(t *testing.T) {
 	})
 	t.Run("masqueraded", func(t *testing.T) {
 		l := newLab(t, 1)
-		l.checkInvalidIsDropped(Config{Node: "other", Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")}}, l.client, l.node)
+		l.checkInvalidIsDropped(Config{Node: "other", Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")}},
+			l.client, l.node)
 	})
 	t.Run("the node is the client of a remote endpoint", func(t *testing.T) {
 		l := newLab(t, 1)
@@ -34,7 +35,8 @@ func TestKernelInvalid(t *testing.T) {
 	})
 	t.Run("masqueraded to an endpoint outside the pod networks", func(t *testing.T) {
 		l := newLab(t, 1)
-		l.checkInvalidIsDropped(Config{Node: "other", Inside: []netip.Prefix{netip.MustParsePrefix("10.244.0.0/16")}}, l.client, nil)
+		l.checkInvalidIsDropped(Config{Node: "other", Inside: []netip.Prefix{netip.MustParsePrefix("10.244.0.0/16")}},
+			l.client, nil)
 	})
 }
 
@@ -83,7 +85,8 @@ func sendACK(t *testing.T, raw net.PacketConn, from, to netip.AddrPort, seq, ack
 	binary.BigEndian.PutUint32(b[4:], seq)
 	binary.BigEndian.PutUint32(b[8:], ack)
 	sum := 0
-	for word := range slices.Chunk(slices.Concat(from.Addr().AsSlice(), to.Addr().AsSlice(), []byte{0, 6, 0, 20}, b), 2) {
+	for word := range slices.Chunk(slices.Concat(from.Addr().AsSlice(), to.Addr().AsSlice(), []byte{0, 6, 0, 20}, b),
+		2) {
 		sum += int(binary.BigEndian.Uint16(word))
 	}
 	binary.BigEndian.PutUint16(b[16:], ^uint16(sum%0xffff))
@@ -92,8 +95,8 @@ func sendACK(t *testing.T, raw net.PacketConn, from, to netip.AddrPort, seq, ack
 	}
 }
 
-// checkInvalidIsDropped connects from origin to an endpoint on node "here", which sends a segment far ahead of the window.
-// The connection must survive, and the segment must not reach peer, unless that is nil.
+// checkInvalidIsDropped connects from origin to an endpoint on node "here", which sends a segment far ahead of the
+// window. The connection must survive, and the segment must not reach peer, unless that is nil.
 func (l *lab) checkInvalidIsDropped(cfg Config, origin, peer *nstest.Host) {
 	t, p := l.t, l.open(cfg)
 	l.endpoints[0].Node = "here"

@@ -53,8 +53,8 @@ func newLab(t *testing.T, pods int) *lab {
 	return buildLab(t, pods)
 }
 
-// newSerialLab is for tests that start processes. Between fork and exec a child holds the sockets of all running tests, so
-// a table that one of them has just closed would still be locked.
+// newSerialLab is for tests that start processes. Between fork and exec a child holds the sockets of all running tests,
+// so a table that one of them has just closed would still be locked.
 func newSerialLab(t *testing.T, pods int) *lab {
 	leak.Check(t)
 	return buildLab(t, pods)
@@ -289,7 +289,8 @@ func (d *prober) end(l *lab) {
 	d.wg.Wait()
 	ok, late, failed := d.ok.Load(), d.late.Load(), d.failed.Load()
 	if failed > 0 || late > 3 || ok == 0 {
-		l.t.Errorf("of %d connects %d failed, %d were late: %v", ok+failed, failed, late, slices.Sorted(maps.Keys(d.errs)))
+		l.t.Errorf("of %d connects %d failed, %d were late: %v",
+			ok+failed, failed, late, slices.Sorted(maps.Keys(d.errs)))
 	}
 	l.t.Logf("%d connects, %d late", ok, late)
 	for _, c := range l.table(nft.ProxyTable).Chains {
@@ -306,8 +307,8 @@ func (d *prober) end(l *lab) {
 	}
 }
 
-// retransmitted reports whether the kernel had to send a segment of c again. Unlike elapsed time, that does not depend on when
-// the test is scheduled.
+// retransmitted reports whether the kernel had to send a segment of c again. Unlike elapsed time, that does not depend
+// on when the test is scheduled.
 func retransmitted(c *net.TCPConn) (again bool) {
 	if raw, err := c.SyscallConn(); err == nil {
 		raw.Control(func(fd uintptr) {

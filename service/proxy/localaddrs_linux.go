@@ -17,9 +17,10 @@ import (
 // localAddrs finds out from the kernel's routes which addresses are local to a network namespace. It is not safe for
 // concurrent use, nor are the functions that it returns.
 //
-// A route lookup takes about 15 µs, and most addresses are not local. So it looks up only candidates: addresses covered by a
-// local route, and IPv6 addresses that have no route yet because of duplicate address detection. It lists these once and
-// then follows netlink events. The kernel queues the event before it acknowledges a new address, so none is missed.
+// A route lookup takes about 15 µs, and most addresses are not local. So it looks up only candidates: addresses covered
+// by a local route, and IPv6 addresses that have no route yet because of duplicate address detection. It lists these
+// once and then follows netlink events. The kernel queues the event before it acknowledges a new address, so none is
+// missed.
 type localAddrs struct {
 	nl, events *rtnetlink.Conn
 	raw        syscall.RawConn // of events
@@ -60,7 +61,8 @@ func (c *localAddrs) openRouteSockets(netns string) (err error) {
 		return err
 	}
 	// Filter out other routes, which may change many times a second on a router.
-	newAddr := binary.BigEndian.Uint16(binary.NativeEndian.AppendUint16(nil, unix.RTM_NEWADDR)) // BPF loads are big-endian
+	// BPF loads are big-endian.
+	newAddr := binary.BigEndian.Uint16(binary.NativeEndian.AppendUint16(nil, unix.RTM_NEWADDR))
 	filter, err := bpf.Assemble([]bpf.Instruction{
 		bpf.LoadAbsolute{Off: 4, Size: 2}, // nlmsg_type
 		bpf.JumpIf{Cond: bpf.JumpEqual, Val: uint32(newAddr), SkipTrue: 3},
@@ -127,7 +129,8 @@ func (c *localAddrs) drainEvents() {
 		case err != nil, got != nil && !errors.Is(got, unix.ENOBUFS):
 			c.candidates = nil
 			return
-		case got != nil, n < unix.SizeofNlMsghdr, !c.applyEvent(binary.NativeEndian.Uint16(c.buf[4:]), c.buf[unix.SizeofNlMsghdr:n]):
+		case got != nil, n < unix.SizeofNlMsghdr, !c.applyEvent(binary.NativeEndian.Uint16(c.buf[4:]),
+			c.buf[unix.SizeofNlMsghdr:n]):
 			c.candidates = nil // events were lost; the next listing supersedes the rest of the queue
 		}
 	}
@@ -157,7 +160,8 @@ func (c *localAddrs) listCandidates() {
 	}
 }
 
-// applyEvent records a route or address message, even one about a deletion. It returns false if the message is malformed.
+// applyEvent records a route or address message, even one about a deletion. It returns false if the message is
+// malformed.
 func (c *localAddrs) applyEvent(kind uint16, msg []byte) bool {
 	if kind == unix.RTM_NEWADDR {
 		a, err := rtnetlink.ParseAddr(msg)

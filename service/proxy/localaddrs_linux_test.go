@@ -49,7 +49,8 @@ func TestLocalAddrs(t *testing.T) {
 	if c.listed == 0 || len(c.candidates) == c.listed {
 		t.Errorf("%d prefixes, %d of them listed", len(c.candidates), c.listed)
 	}
-	for end := time.Now().Add(labTimeout); !c.localAddrChecker()(netip.MustParseAddr("fd09::1")); time.Sleep(time.Millisecond) {
+	for end := time.Now().
+		Add(labTimeout); !c.localAddrChecker()(netip.MustParseAddr("fd09::1")); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) { // the kernel adds it a moment later
 			t.Fatal("fd09::1 never becomes the machine's own")
 		}
@@ -106,8 +107,11 @@ func addTentativeAddr(t *testing.T, h *nstest.Host, link, addr string) {
 	attrs, err := e.Encode()
 	if err == nil {
 		_, err = c.nl.Execute(netlink.Message{
-			Header: netlink.Header{Type: unix.RTM_NEWADDR, Flags: netlink.Request | netlink.Acknowledge | netlink.Create},
-			Data:   append(binary.NativeEndian.AppendUint32([]byte{unix.AF_INET6, 64, 0, 0}, uint32(index)), attrs...),
+			Header: netlink.Header{
+				Type:  unix.RTM_NEWADDR,
+				Flags: netlink.Request | netlink.Acknowledge | netlink.Create,
+			},
+			Data: append(binary.NativeEndian.AppendUint32([]byte{unix.AF_INET6, 64, 0, 0}, uint32(index)), attrs...),
 		})
 	}
 	if err != nil {

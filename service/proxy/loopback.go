@@ -6,8 +6,9 @@ import (
 	"maps"
 )
 
-// loopbackPlane combines the nftables plane with a userspace plane for node ports at loopback addresses. The kernel could
-// serve those only with route_localnet, which exposes all loopback listeners to the machine's neighbours (CVE-2020-8558).
+// loopbackPlane combines the nftables plane with a userspace plane for node ports at loopback addresses. The kernel
+// could serve those only with route_localnet, which exposes all loopback listeners to the machine's neighbours
+// (CVE-2020-8558).
 type loopbackPlane struct {
 	dataPlane
 	user *userspacePlane

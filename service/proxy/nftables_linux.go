@@ -18,9 +18,11 @@ type nftablesPlane struct {
 	local *localAddrs
 
 	// Guarded by the Proxy's change lock.
-	rules       *ruleset
-	adopted     map[frontendKey][]netip.AddrPort // slots of an earlier process's frontends; nil without a table to adopt, and after a full sync
-	otherLayout bool                             // the adopted table has another layout, so it cannot be changed incrementally
+	rules *ruleset
+	// slots of an earlier process's frontends; nil without a table to adopt, and after a full sync.
+	adopted map[frontendKey][]netip.AddrPort
+	// The adopted table has another layout, so it cannot be changed incrementally.
+	otherLayout bool
 	cleanup     udpCleanup
 
 	attempts              attemptCleanup
@@ -36,13 +38,24 @@ type nftablesPlane struct {
 
 func openNFTables(cfg Config, lock lockFunc) (dataPlane, error) {
 	owner, err := nft.OpenOwner(nft.OwnerConfig{
-		Component: "proxy", NetNS: cfg.NetNS, Table: cfg.Table, Conntrack: true, RollsBackOnCancel: true,
-		RemoveOnClose: cfg.OnClose == Remove, VerifyEvery: cfg.VerifyEvery, Logger: cfg.Logger, Trial: buildTrialPlan(&cfg),
+		Component:         "proxy",
+		NetNS:             cfg.NetNS,
+		Table:             cfg.Table,
+		Conntrack:         true,
+		RollsBackOnCancel: true,
+		RemoveOnClose:     cfg.OnClose == Remove,
+		VerifyEvery:       cfg.VerifyEvery,
+		Logger:            cfg.Logger,
+		Trial:             buildTrialPlan(&cfg),
 	})
 	if err != nil {
 		return nil, err
 	}
-	p := &nftablesPlane{owner: owner, rules: newRuleset(cfg.Table, addrRanges{cfg.Inside, cfg.VIPs}), cleanup: udpCleanup{}}
+	p := &nftablesPlane{
+		owner:   owner,
+		rules:   newRuleset(cfg.Table, addrRanges{cfg.Inside, cfg.VIPs}),
+		cleanup: udpCleanup{},
+	}
 	p.local, err = openLocalAddrs(cfg.NetNS)
 	if err != nil {
 		return nil, owner.Abort(err)
@@ -78,7 +91,8 @@ func (p *nftablesPlane) adoptOrCreateTable(ctx context.Context) error {
 	}
 	// Update everything that belongs to no frontend.
 	if err := p.owner.Conn.Apply(ctx, nft.Diff(have, p.rules.buildPlan()), p.rules.buildPlan); err != nil {
-		p.owner.Log.Warn("proxy: cannot update the adopted table, deferring changes until the first complete snapshot", "error", err)
+		p.owner.Log.Warn("proxy: cannot update the adopted table, deferring changes until the first complete snapshot",
+			"error", err)
 		p.otherLayout = true
 	}
 	return nil
@@ -96,8 +110,8 @@ func (p *nftablesPlane) applyChange(ctx context.Context, c change) error {
 		c = p.withoutRemovals(c)
 	}
 	if d := p.rules.sweepUnusedClasses(); d != nil {
-		// Sweep before the change: afterwards, a packet may just have read the class of a chain that became unused. If this
-		// fails the table has drifted, which the change or an Apply repairs.
+		// Sweep before the change: afterwards, a packet may just have read the class of a chain that became unused. If
+		// this fails the table has drifted, which the change or an Apply repairs.
 		if err := p.owner.Conn.Apply(ctx, d, p.rules.buildPlan); err != nil {
 			p.owner.Log.Debug("proxy: cannot remove unused chains", "error", err)
 		}
@@ -121,8 +135,8 @@ func (p *nftablesPlane) applyChange(ctx context.Context, c change) error {
 	return nil
 }
 
-// withoutRemovals filters a change so that it removes neither an adopted frontend nor all of its endpoints. Before the first
-// full sync the caller may just not know them yet.
+// withoutRemovals filters a change so that it removes neither an adopted frontend nor all of its endpoints. Before the
+// first full sync the caller may just not know them yet.
 func (p *nftablesPlane) withoutRemovals(c change) (out change) {
 	isAdopted := func(k frontendKey) bool { l := p.rules.frontends[k]; return l != nil && l.adopted != nil }
 	var kept frontendKey
@@ -150,7 +164,9 @@ func (p *nftablesPlane) withoutRemovals(c change) (out change) {
 }
 
 func (p *nftablesPlane) wasAdopted(f *frontend) bool {
-	return slices.ContainsFunc(f.targets, func(t target) bool { return slices.Contains(p.adopted[f.frontendKey], t.addr) })
+	return slices.ContainsFunc(f.targets, func(t target) bool {
+		return slices.Contains(p.adopted[f.frontendKey], t.addr)
+	})
 }
 
 func (p *nftablesPlane) localAddrChecker() func(netip.Addr) bool { return p.local.localAddrChecker() }
@@ -177,7 +193,8 @@ func (p *nftablesPlane) syncTable(ctx context.Context, c change) error {
 	drifted := result.Repaired
 	if d := result.Delta; !drifted && p.adopted == nil && !d.Empty() && !d.Equal(nft.Diff(p.rules.buildPlan(), want)) {
 		drifted = true // the kernel needed another delta than the ruleset
-		p.owner.Log.Warn("nftables table was changed by another program, and has been repaired", "by", "proxy", "table", p.rules.table)
+		p.owner.Log.Warn("nftables table was changed by another program, and has been repaired",
+			"by", "proxy", "table", p.rules.table)
 	}
 	if drifted {
 		p.scheduleAllUDP(next)
@@ -265,7 +282,8 @@ func (p *nftablesPlane) readAffinityOverflow(ctx context.Context) error {
 	p.affinityOverflow = n
 	p.mu.Unlock()
 	if shouldLog {
-		p.owner.Log.Warn("proxy: the affinity map is full, new clients get no session affinity", "connections", n, "limit", rules.MaxAffinityEntries)
+		p.owner.Log.Warn("proxy: the affinity map is full, new clients get no session affinity",
+			"connections", n, "limit", rules.MaxAffinityEntries)
 	}
 	return nil
 }

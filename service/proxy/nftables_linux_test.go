@@ -118,7 +118,8 @@ func TestKernelRefuses(t *testing.T) {
 	if _, none := local.For("http", false, "here", "", clusterparts.ToVIP); none == clusterparts.Drop {
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
-		if c, err := l.client.DialContext(ctx, "tcp", "10.96.0.2:80"); err == nil || errors.Is(err, syscall.ECONNREFUSED) {
+		c, err := l.client.DialContext(ctx, "tcp", "10.96.0.2:80")
+		if err == nil || errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("other nodes could serve: %v %v, want silence", c, err)
 		}
 	}
@@ -288,12 +289,14 @@ func TestKernelSCTP(t *testing.T) {
 		}
 		client, pod := open(l.client, c.client), open(l.pods[0], c.pod.Addr.String())
 		vip := netip.MustParseAddrPort(c.vip)
-		if _, err := client.WriteTo(packet(4000, vip.Port(), 0, initChunk), &net.IPAddr{IP: vip.Addr().AsSlice()}); err != nil {
+		if _, err := client.WriteTo(packet(4000, vip.Port(), 0, initChunk),
+			&net.IPAddr{IP: vip.Addr().AsSlice()}); err != nil {
 			t.Fatal(err)
 		}
 		b := make([]byte, 100)
 		n, from, err := pod.ReadFrom(b)
-		if err != nil || n < 32 || from.String() != c.client || binary.BigEndian.Uint16(b) != 4000 || binary.BigEndian.Uint16(b[2:]) != port {
+		if err != nil || n < 32 || from.String() != c.client || binary.BigEndian.Uint16(b) != 4000 ||
+			binary.BigEndian.Uint16(b[2:]) != port {
 			t.Fatalf("%v: the endpoint got % x from %v, %v", vip, b[:n], from, err)
 		}
 		if _, err := pod.WriteTo(packet(port, 4000, 7, initAck), from); err != nil {
@@ -310,8 +313,9 @@ func TestKernelSCTP(t *testing.T) {
 func TestKernelListing(t *testing.T) {
 	l := newSerialLab(t, 3)
 	p := l.open(Config{
-		Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")}, VIPs: []netip.Prefix{netip.MustParsePrefix("10.96.0.0/16"), netip.MustParsePrefix("fd96::/112")},
-		Extra: func(s *clusterparts.Service) Extra { return Extra{ByClient: s.Name == "by-client"} },
+		Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")},
+		VIPs:   []netip.Prefix{netip.MustParsePrefix("10.96.0.0/16"), netip.MustParsePrefix("fd96::/112")},
+		Extra:  func(s *clusterparts.Service) Extra { return Extra{ByClient: s.Name == "by-client"} },
 	})
 	s, other := web(append(l.endpoints, l.endpoints6...)...), web(append(l.endpoints, l.endpoints6...)...)
 	s.Affinity, s.ExternalPolicy = time.Minute, clusterparts.PolicyLocal
@@ -336,7 +340,8 @@ func TestKernelListing(t *testing.T) {
 	l.node.Nft("flush ruleset\n" + saved)
 	l.apply(p, s, other)
 	if d, err := p.Verify(t.Context()); err != nil || len(d) > 0 || p.Stats().Repairs != 1 {
-		t.Errorf("after nft has loaded what it had listed, and Apply: drift %v, %v, %d repairs", d, err, p.Stats().Repairs)
+		t.Errorf("after nft has loaded what it had listed, and Apply: drift %v, %v, %d repairs",
+			d, err, p.Stats().Repairs)
 	}
 	for _, addr := range []string{vip4, vip6, "10.96.0.2:80"} {
 		if _, _, err := askTCP(l.client, addr); err != nil {
@@ -348,11 +353,16 @@ func TestKernelListing(t *testing.T) {
 // Rules matches what is installed in the kernel.
 func TestKernelRules(t *testing.T) {
 	l := newLab(t, 3)
-	cfg := Config{Node: "here", Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")}, NodeAddrs: []netip.Addr{netip.MustParseAddr("10.9.0.1")}}
+	cfg := Config{
+		Node:      "here",
+		Inside:    []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")},
+		NodeAddrs: []netip.Addr{netip.MustParseAddr("10.9.0.1")},
+	}
 	p := l.open(cfg)
 	s, other, bad := web(append(l.endpoints, l.endpoints6...)...), web(l.endpoints[:1]...), web()
 	s.Ports[0].NodePort, s.ExternalPolicy, s.Affinity = 30080, clusterparts.PolicyLocal, time.Minute
-	other.Name, bad.Name, bad.Ports = "other", "bad", []clusterparts.ServicePort{{}} // other's addresses are web's, by name
+	// other's addresses are web's, by name.
+	other.Name, bad.Name, bad.Ports = "other", "bad", []clusterparts.ServicePort{{}}
 	all := []clusterparts.Service{other, s, bad}
 	refused := p.Apply(t.Context(), all)
 	text, err := Rules(cfg, all)
@@ -362,7 +372,8 @@ func TestKernelRules(t *testing.T) {
 	if have := l.table(nft.ProxyTable); !nft.Diff(have, p.plane.(*nftablesPlane).rules.buildPlan()).Empty() {
 		t.Errorf("the kernel has\n%v", have)
 	}
-	if err == nil || refused == nil || len(strings.Split(err.Error(), "\n")) != len(strings.Split(refused.Error(), "\n")) {
+	if err == nil || refused == nil ||
+		len(strings.Split(err.Error(), "\n")) != len(strings.Split(refused.Error(), "\n")) {
 		t.Errorf("refused: %v; Apply says %v", err, refused)
 	}
 	var fe *clusterparts.FieldError

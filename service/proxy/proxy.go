@@ -25,8 +25,8 @@ var ErrFollowing = errors.New("proxy: already following a watch")
 
 var errClosed = fmt.Errorf("proxy: %w", clusterparts.ErrClosed)
 
-// Proxy forwards the traffic to services' addresses to their endpoints, on one node. All methods are safe for concurrent
-// use.
+// Proxy forwards the traffic to services' addresses to their endpoints, on one node. All methods are safe for
+// concurrent use.
 type Proxy struct {
 	cfg   Config // with the Mode in use, and Table and Logger set
 	log   *slog.Logger
@@ -41,7 +41,8 @@ type Proxy struct {
 	table      serviceTable           // guarded by changeLock
 	rejections *validation.Rejections // guarded by changeLock
 	withheld   map[string][]frontend  // frontends at local VIPs, by service; written under both changeLock and mu
-	deferring  bool                   // table has part of a snapshot, which must not be applied yet; guarded by changeLock
+	// table has part of a snapshot, which must not be applied yet; guarded by changeLock.
+	deferring bool
 
 	vipWatch  sync.WaitGroup
 	following atomic.Bool
@@ -55,14 +56,14 @@ type Proxy struct {
 	closeErr error // valid once done is closed
 }
 
-// Open starts a Proxy. In NFTables mode it adopts a table that an earlier Proxy left, and removes nothing from it until it
-// has a complete snapshot: the first Apply, or the first Synced that Follow sees. Until then, Set replaces the entries for
-// its services' addresses, but removes neither an address nor its last endpoint. If another release wrote the table in a
-// different layout, Set has no effect until then.
+// Open starts a Proxy. In NFTables mode it adopts a table that an earlier Proxy left, and removes nothing from it until
+// it has a complete snapshot: the first Apply, or the first Synced that Follow sees. Until then, Set replaces the
+// entries for its services' addresses, but removes neither an address nor its last endpoint. If another release wrote
+// the table in a different layout, Set has no effect until then.
 //
-// For an invalid Config the error joins a *clusterparts.FieldError for each problem. If NFTables is unavailable, the error
-// matches os.ErrPermission or errors.ErrUnsupported; Auto falls back to Userspace instead. [ErrInUse] means that another
-// Proxy owns the table. A host that is not set up for forwarding is no error; see Stats.HostWarnings.
+// For an invalid Config the error joins a *clusterparts.FieldError for each problem. If NFTables is unavailable, the
+// error matches os.ErrPermission or errors.ErrUnsupported; Auto falls back to Userspace instead. [ErrInUse] means that
+// another Proxy owns the table. A host that is not set up for forwarding is no error; see Stats.HostWarnings.
 func Open(cfg Config) (*Proxy, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
@@ -134,8 +135,8 @@ func openWithPlane(cfg Config, mode Mode, openPlane func(Config, lockFunc) (data
 // Mode returns the mode in use: NFTables or Userspace, never Auto.
 func (p *Proxy) Mode() Mode { return p.cfg.Mode }
 
-// Done is closed when Close has finished. Nothing else stops a Proxy: a failure of the data plane is returned by the call
-// that met it, which can be retried.
+// Done is closed when Close has finished. Nothing else stops a Proxy: a failure of the data plane is returned by the
+// call that met it, which can be retried.
 func (p *Proxy) Done() <-chan struct{} { return p.done }
 
 // Err returns nil until Done is closed, and then an error that matches clusterparts.ErrClosed.

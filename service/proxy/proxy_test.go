@@ -21,13 +21,14 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// One Set is one change: an address may move between services, a rejected service keeps its last version, and all do if the
-// data plane fails.
+// One Set is one change: an address may move between services, a rejected service keeps its last version, and all do if
+// the data plane fails.
 func TestSetSeveral(t *testing.T) {
 	leak.Check(t)
 	p, f := openFake(t, Config{})
 	ctx := t.Context()
-	if err := p.Set(ctx, namedService("a", "10.96.0.1"), namedService("b", "10.96.0.2"), namedService("c", "10.96.0.3")); err != nil {
+	if err := p.Set(ctx, namedService("a", "10.96.0.1"), namedService("b", "10.96.0.2"),
+		namedService("c", "10.96.0.3")); err != nil {
 		t.Fatal(err)
 	}
 	if n := p.Stats().Changes; n != 1 {
@@ -46,11 +47,13 @@ func TestSetSeveral(t *testing.T) {
 	}
 	no := errors.New("no")
 	f.fail = no
-	if err := p.Set(ctx, namedService("a", "10.96.0.9"), namedService("a", "10.96.0.8"), namedService("d", "10.96.0.1")); !errors.Is(err, no) {
+	if err := p.Set(ctx, namedService("a", "10.96.0.9"), namedService("a", "10.96.0.8"),
+		namedService("d", "10.96.0.1")); !errors.Is(err, no) {
 		t.Error("the plane's error is lost")
 	}
 	has("10.96.0.1 a 10.96.0.2 b 10.96.0.3 c ")
-	err := p.Set(ctx, namedService("a", "10.96.0.4"), namedService("b", "0.0.0.0"), namedService("c", "10.96.0.1"), namedService("e", "10.96.0.2"))
+	err := p.Set(ctx, namedService("a", "10.96.0.4"), namedService("b", "0.0.0.0"), namedService("c", "10.96.0.1"),
+		namedService("e", "10.96.0.2"))
 	if !isRejection(err) || strings.Count(err.Error(), "\n") != 1 {
 		t.Errorf("b and e are to be refused: %v", err)
 	}
@@ -87,7 +90,8 @@ func TestSetDeleteApply(t *testing.T) {
 	must(p.Delete(ctx, "default/b"))
 	must(p.Delete(ctx, "default/never"))
 	wantNames(t, f, "a")
-	if s := p.Stats(); s.Services != 3 || s.Fronts != 1 || s.Slots != 7 || s.Synced || s.Mode != NFTables || s.Changes != 4 {
+	s := p.Stats()
+	if s.Services != 3 || s.Fronts != 1 || s.Slots != 7 || s.Synced || s.Mode != NFTables || s.Changes != 4 {
 		t.Errorf("stats %+v", s)
 	}
 	must(p.Apply(ctx, []clusterparts.Service{namedService("x", "10.96.0.1"), namedService("a", "10.96.0.3")}))
@@ -97,7 +101,8 @@ func TestSetDeleteApply(t *testing.T) {
 		t.Errorf("after Apply: %+v, %d syncs", s, f.syncs)
 	}
 	cs, err := p.Counters(ctx)
-	if err != nil || len(cs) != 2 || cs[0].Service != "default/x" || cs[0].Connections != 80 || cs[1].Addr.String() != "10.96.0.3:80" {
+	if err != nil || len(cs) != 2 || cs[0].Service != "default/x" || cs[0].Connections != 80 ||
+		cs[1].Addr.String() != "10.96.0.3:80" {
 		t.Errorf("counters %+v, %v", cs, err)
 	}
 	if d, err := p.Verify(ctx); err != nil || len(d) != 1 {
@@ -159,7 +164,8 @@ func TestRefused(t *testing.T) {
 		spoil(&s)
 		for range 2 {
 			var fe *clusterparts.FieldError
-			if err := p.Set(ctx, s); !errors.As(err, &fe) || fe.Object != "Service default/a" || !strings.HasPrefix(fe.Path, "spec.") {
+			err := p.Set(ctx, s)
+			if !errors.As(err, &fe) || fe.Object != "Service default/a" || !strings.HasPrefix(fe.Path, "spec.") {
 				t.Errorf("%d: %v, want a FieldError", i, err)
 			}
 		}
@@ -246,7 +252,8 @@ func TestClose(t *testing.T) {
 			var wg sync.WaitGroup
 			for range 3 { // one in the data plane, two queued
 				wg.Go(func() {
-					if err := p.Set(t.Context(), namedService("a", "10.96.0.1")); !errors.Is(err, clusterparts.ErrClosed) {
+					err := p.Set(t.Context(), namedService("a", "10.96.0.1"))
+					if !errors.Is(err, clusterparts.ErrClosed) {
 						t.Errorf("Set: %v", err)
 					}
 				})
@@ -277,7 +284,9 @@ func TestClose(t *testing.T) {
 				t.Errorf("the plane was told to keep: %v", f.kept)
 			}
 			for name, err := range map[string]error{
-				"Set": p.Set(t.Context(), namedService("a", "10.96.0.1")), "Delete": p.Delete(t.Context(), "x"), "Apply": p.Apply(t.Context(), nil),
+				"Set":    p.Set(t.Context(), namedService("a", "10.96.0.1")),
+				"Delete": p.Delete(t.Context(), "x"),
+				"Apply":  p.Apply(t.Context(), nil),
 				"Follow": p.Follow(t.Context(), newServiceSource().Watch),
 			} {
 				if !errors.Is(err, clusterparts.ErrClosed) {
@@ -297,8 +306,17 @@ func TestConfig(t *testing.T) {
 		{Config{Mode: 9, OnClose: 9, Table: "a b", NetNS: "\x00", VerifyEvery: 1}, []string{"Mode", "OnClose", "NetNS", "VerifyEvery", "Table"}},
 		{Config{NetNS: "/nowhere/at/all"}, []string{"NetNS"}},
 		{Config{Mode: NFTables, NetNS: "/nowhere/at/all"}, []string{"NetNS"}},
-		{Config{Mode: Userspace, NetNS: "/run/netns/x", VIPs: []netip.Prefix{netip.MustParsePrefix("10.96.0.0/16")}, Table: "x", VerifyEvery: time.Minute, OnClose: Keep},
-			[]string{"NetNS", "VIPs", "Table", "VerifyEvery", "OnClose"}},
+		{
+			Config{
+				Mode:        Userspace,
+				NetNS:       "/run/netns/x",
+				VIPs:        []netip.Prefix{netip.MustParsePrefix("10.96.0.0/16")},
+				Table:       "x",
+				VerifyEvery: time.Minute,
+				OnClose:     Keep,
+			},
+			[]string{"NetNS", "VIPs", "Table", "VerifyEvery", "OnClose"},
+		},
 		{Config{Table: strings.Repeat("x", 101)}, []string{"Table"}},
 	} {
 		_, err := Open(c.cfg)
@@ -316,13 +334,14 @@ func TestConfig(t *testing.T) {
 		}
 	}
 	fault := errors.New("no")
-	if _, err := openWithPlane(Config{}, NFTables, func(Config, lockFunc) (dataPlane, error) { return nil, fault }); !errors.Is(err, fault) {
+	_, err := openWithPlane(Config{}, NFTables, func(Config, lockFunc) (dataPlane, error) { return nil, fault })
+	if !errors.Is(err, fault) {
 		t.Errorf("a plane that does not open: %v", err)
 	}
 }
 
-// With nftables a virtual IP captures all traffic to its address, so the address must have no other use. A service with a
-// rejected VIP keeps its entire last valid version. Userspace listens only on single ports of local addresses.
+// With nftables a virtual IP captures all traffic to its address, so the address must have no other use. A service with
+// a rejected VIP keeps its entire last valid version. Userspace listens only on single ports of local addresses.
 func TestVIPsOfOthers(t *testing.T) {
 	leak.Check(t)
 	vips := []netip.Prefix{netip.MustParsePrefix("10.96.0.0/16"), netip.MustParsePrefix("fd96::/112")}
@@ -331,10 +350,20 @@ func TestVIPsOfOthers(t *testing.T) {
 		ranges []netip.Prefix
 		fits   bool
 	}{
-		{"127.0.0.1", nil, false}, {"::1", nil, false}, {"::ffff:127.0.0.1", nil, false}, {"127.96.0.1", vips, false},
-		{"169.254.169.254", nil, false}, {"fe80::1", nil, false}, {"255.255.255.255", nil, false},
-		{"192.0.2.1", nil, false}, {"192.0.2.2", nil, true},
-		{"192.0.2.2", vips, false}, {"203.0.113.7", vips, false}, {"fd97::1", vips, false}, {"10.96.0.9", vips, true}, {"fd96::9", vips, true},
+		{"127.0.0.1", nil, false},
+		{"::1", nil, false},
+		{"::ffff:127.0.0.1", nil, false},
+		{"127.96.0.1", vips, false},
+		{"169.254.169.254", nil, false},
+		{"fe80::1", nil, false},
+		{"255.255.255.255", nil, false},
+		{"192.0.2.1", nil, false},
+		{"192.0.2.2", nil, true},
+		{"192.0.2.2", vips, false},
+		{"203.0.113.7", vips, false},
+		{"fd97::1", vips, false},
+		{"10.96.0.9", vips, true},
+		{"fd96::9", vips, true},
 		{"192.0.2.1", append(vips[:2:2], netip.MustParsePrefix("192.0.2.1/32")), true}, // explicitly allowed
 	} {
 		p, f := openFake(t, Config{VIPs: c.ranges})
@@ -346,11 +375,13 @@ func TestVIPsOfOthers(t *testing.T) {
 			var fe *clusterparts.FieldError
 			if c.fits && err != nil {
 				t.Errorf("%s with the ranges %v: %v", c.vip, c.ranges, err)
-			} else if !c.fits && (!errors.As(err, &fe) || fe.Path != "spec.clusterIPs[1]" || strings.Contains(err.Error(), "\n")) {
+			} else if !c.fits && (!errors.As(err, &fe) || fe.Path != "spec.clusterIPs[1]" ||
+				strings.Contains(err.Error(), "\n")) {
 				t.Errorf("%s with the ranges %v: %v, want one FieldError for spec.clusterIPs[1]", c.vip, c.ranges, err)
 			}
 		}
-		if n := len(f.have); c.fits != (n == 4) || !c.fits && (n > 0) != (c.vip == f.ours.String()) { // a local VIP is withheld alone
+		if n := len(f.have); c.fits != (n == 4) || !c.fits && (n > 0) != (c.vip == f.ours.String()) {
+			// A local VIP is withheld alone.
 			t.Errorf("%s with the ranges %v: %d frontends", c.vip, c.ranges, n)
 		}
 	}

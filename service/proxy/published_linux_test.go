@@ -36,8 +36,12 @@ func TestUserspacePublished(t *testing.T) {
 		l.node.Addr("lo", a)
 	}
 	p, err := Open(Config{
-		Mode: Userspace, Network: l.node, Node: "here", Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")},
-		External: []netip.Prefix{netip.MustParsePrefix("198.51.100.7/32")}, NodeAddrs: []netip.Addr{netip.MustParseAddr("10.9.0.1"), netip.MustParseAddr("127.0.0.1")},
+		Mode:      Userspace,
+		Network:   l.node,
+		Node:      "here",
+		Inside:    []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")},
+		External:  []netip.Prefix{netip.MustParsePrefix("198.51.100.7/32")},
+		NodeAddrs: []netip.Addr{netip.MustParseAddr("10.9.0.1"), netip.MustParseAddr("127.0.0.1")},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -45,7 +49,8 @@ func TestUserspacePublished(t *testing.T) {
 	defer p.Close()
 	s := web(l.endpoints...)
 	s.Ports[0].NodePort = 30080
-	s.ExternalIPs = []netip.Addr{netip.MustParseAddr("198.51.100.7"), netip.MustParseAddr("198.51.100.8")} // the second is not allowed
+	// The second is not allowed.
+	s.ExternalIPs = []netip.Addr{netip.MustParseAddr("198.51.100.7"), netip.MustParseAddr("198.51.100.8")}
 	s.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr("203.0.113.7"), netip.MustParseAddr("203.0.113.8")}
 	l.set(p, s)
 	check := func(from *nstest.Host, addr string, want int) {
@@ -75,7 +80,9 @@ func TestUserspacePublished(t *testing.T) {
 
 	s.ExternalPolicy, s.HealthCheckNodePort = clusterparts.PolicyLocal, 30081
 	l.set(p, s)
-	l.wantHealth(`200 OK {"localEndpoints":1,"service":{"name":"web","namespace":"default"},"serviceProxyHealthy":true}`)
+	l.wantHealth(
+		`200 OK {"localEndpoints":1,"service":{"name":"web","namespace":"default"},"serviceProxyHealthy":true}`,
+	)
 	for _, a := range published {
 		check(l.client, a, 1)
 		check(l.pods[0], a, 3)
@@ -104,7 +111,8 @@ func TestUserspacePublished(t *testing.T) {
 	s.SourceRanges, s.Affinity = []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")}, time.Hour
 	l.set(p, s)
 	denied, dropped := p.Stats().Denied, p.Stats().Dropped
-	if _, _, err := askTCP(l.client, "203.0.113.7:80"); !errors.Is(err, syscall.ECONNRESET) || p.Stats().Denied != denied+1 {
+	if _, _, err := askTCP(l.client, "203.0.113.7:80"); !errors.Is(err, syscall.ECONNRESET) ||
+		p.Stats().Denied != denied+1 {
 		t.Errorf("from where nobody may come: %v, %+v", err, p.Stats())
 	}
 	c, err := l.client.DialContext(t.Context(), "udp", "203.0.113.7:53")
@@ -136,14 +144,19 @@ func TestUserspacePublished(t *testing.T) {
 	}
 }
 
-// TestKernelPublished sends real packets to external and load-balancer addresses and to node ports: from outside, from pods and from
-// the node itself.
+// TestKernelPublished sends real packets to external and load-balancer addresses and to node ports: from outside, from
+// pods and from the node itself.
 func TestKernelPublished(t *testing.T) {
 	l := newLab(t, 3)
 	cfg := Config{
 		Node: "here", Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16"), netip.MustParsePrefix("fd10::/16")},
-		External:  []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")},
-		NodeAddrs: []netip.Addr{netip.MustParseAddr("10.9.0.1"), netip.MustParseAddr("fd09::1"), netip.MustParseAddr("127.0.0.1"), netip.IPv6Loopback()},
+		External: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")},
+		NodeAddrs: []netip.Addr{
+			netip.MustParseAddr("10.9.0.1"),
+			netip.MustParseAddr("fd09::1"),
+			netip.MustParseAddr("127.0.0.1"),
+			netip.IPv6Loopback(),
+		},
 	}
 	cfg.Network = l.node
 	p := l.open(cfg)
@@ -153,7 +166,8 @@ func TestKernelPublished(t *testing.T) {
 	l.endpoints[0].Node, l.endpoints6[0].Node = "here", "here"
 	s := web(slices.Concat(l.endpoints, l.endpoints6)...)
 	s.Ports[0].NodePort = 30080
-	s.ExternalIPs = []netip.Addr{netip.MustParseAddr("198.51.100.7"), netip.MustParseAddr("10.9.0.2")} // the second is the client's
+	// The second is the client's.
+	s.ExternalIPs = []netip.Addr{netip.MustParseAddr("198.51.100.7"), netip.MustParseAddr("10.9.0.2")}
 	s.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr("203.0.113.7"), netip.MustParseAddr("2001:db8::7")}
 	l.set(p, s)
 
@@ -164,17 +178,38 @@ func TestKernelPublished(t *testing.T) {
 			t.Errorf("%s to %s: %v, want %v", from.Name, addr, got, want)
 		}
 	}
-	v4, v6 := []string{"198.51.100.7:80", "203.0.113.7:80", "10.9.0.1:30080"}, []string{"[2001:db8::7]:80", "[fd09::1]:30080"}
+	v4 := []string{"198.51.100.7:80", "203.0.113.7:80", "10.9.0.1:30080"}
+	v6 := []string{"[2001:db8::7]:80", "[fd09::1]:30080"}
 	for _, a := range v4 { // masqueraded if the endpoint is on another node
-		check(l.client, a, map[string]string{"10.10.0.2": "10.9.0.2", "10.10.1.2": "10.10.1.1", "10.10.2.2": "10.10.2.1"})
-		check(l.pods[0], a, map[string]string{"10.10.0.2": "10.10.0.1", "10.10.1.2": "10.10.1.1", "10.10.2.2": "10.10.2.1"})
-		check(l.node, a, map[string]string{"10.10.0.2": "10.10.0.1", "10.10.1.2": "10.10.1.1", "10.10.2.2": "10.10.2.1"})
+		check(l.client, a, map[string]string{
+			"10.10.0.2": "10.9.0.2",
+			"10.10.1.2": "10.10.1.1",
+			"10.10.2.2": "10.10.2.1",
+		})
+		check(l.pods[0], a, map[string]string{
+			"10.10.0.2": "10.10.0.1",
+			"10.10.1.2": "10.10.1.1",
+			"10.10.2.2": "10.10.2.1",
+		})
+		check(l.node, a, map[string]string{
+			"10.10.0.2": "10.10.0.1",
+			"10.10.1.2": "10.10.1.1",
+			"10.10.2.2": "10.10.2.1",
+		})
 	}
 	for _, a := range v6 {
 		check(l.client, a, map[string]string{"fd10::2": "fd09::2", "fd10:1::2": "fd10:1::1", "fd10:2::2": "fd10:2::1"})
 	}
-	check(l.client, vip4, map[string]string{"10.10.0.2": "10.9.0.2", "10.10.1.2": "10.10.1.1", "10.10.2.2": "10.10.2.1"})
-	check(l.pods[0], vip4, map[string]string{"10.10.0.2": "10.10.0.1", "10.10.1.2": "10.10.0.2", "10.10.2.2": "10.10.0.2"})
+	check(l.client, vip4, map[string]string{
+		"10.10.0.2": "10.9.0.2",
+		"10.10.1.2": "10.10.1.1",
+		"10.10.2.2": "10.10.2.1",
+	})
+	check(l.pods[0], vip4, map[string]string{
+		"10.10.0.2": "10.10.0.1",
+		"10.10.1.2": "10.10.0.2",
+		"10.10.2.2": "10.10.0.2",
+	})
 	for _, a := range []string{"127.0.0.1:30080", "[::1]:30080"} { // in userspace
 		if got := ask(l.node, a); len(got) != 3 {
 			t.Errorf("%s: %v answered", a, got)
@@ -189,10 +224,16 @@ func TestKernelPublished(t *testing.T) {
 
 	s.ExternalPolicy, s.HealthCheckNodePort = clusterparts.PolicyLocal, 30081
 	l.set(p, s)
-	l.wantHealth(`200 OK {"localEndpoints":1,"service":{"name":"web","namespace":"default"},"serviceProxyHealthy":true}`)
+	l.wantHealth(
+		`200 OK {"localEndpoints":1,"service":{"name":"web","namespace":"default"},"serviceProxyHealthy":true}`,
+	)
 	for _, a := range v4 {
 		check(l.client, a, map[string]string{"10.10.0.2": "10.9.0.2"})
-		check(l.pods[0], a, map[string]string{"10.10.0.2": "10.10.0.1", "10.10.1.2": "10.10.1.1", "10.10.2.2": "10.10.2.1"})
+		check(l.pods[0], a, map[string]string{
+			"10.10.0.2": "10.10.0.1",
+			"10.10.1.2": "10.10.1.1",
+			"10.10.2.2": "10.10.2.1",
+		})
 	}
 	for _, a := range v6 {
 		check(l.client, a, map[string]string{"fd10::2": "fd09::2"})
@@ -232,7 +273,8 @@ func TestKernelPublished(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if i := slices.IndexFunc(cs, func(c Counter) bool { return c.Addr.String() == "203.0.113.7:80" }); i < 0 || cs[i].Connections < 200 {
+	i := slices.IndexFunc(cs, func(c Counter) bool { return c.Addr.String() == "203.0.113.7:80" })
+	if i < 0 || cs[i].Connections < 200 {
 		t.Errorf("counters %+v", cs)
 	}
 	if err := p.Delete(t.Context(), s.Key()); err != nil {
@@ -249,7 +291,8 @@ func TestKernelPublished(t *testing.T) {
 func TestKernelInsideByFamily(t *testing.T) {
 	l := newLab(t, 1)
 	l.endpoints[0].Node, l.endpoints6[0].Node = "there", "there"
-	l.set(l.open(Config{Node: "here", Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")}}), web(l.endpoints[0], l.endpoints6[0]))
+	l.set(l.open(Config{Node: "here", Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")}}),
+		web(l.endpoints[0], l.endpoints6[0]))
 	for vip, want := range map[string]string{vip4: "10.10.0.1", vip6: "fd09::2"} {
 		if _, saw, err := askTCP(l.client, vip); saw != want {
 			t.Errorf("%s: the endpoint saw %s, want %s: %v", vip, saw, want, err)

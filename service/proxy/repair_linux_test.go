@@ -45,7 +45,9 @@ func (l *lab) deleteElements(s *nft.Set, which func(nft.Element) bool) {
 		l.t.Fatal(err)
 	}
 	gone := slices.DeleteFunc(es, func(e nft.Element) bool { return !which(e) })
-	if err := c.Apply(l.t.Context(), &nft.Delta{Table: nft.ProxyTable, Elements: []nft.ElementDelta{{Set: s, Del: gone}}}, nil); err != nil {
+	err = c.Apply(l.t.Context(), &nft.Delta{Table: nft.ProxyTable, Elements: []nft.ElementDelta{{Set: s, Del: gone}}},
+		nil)
+	if err != nil {
 		l.t.Fatal(err)
 	}
 }
@@ -104,8 +106,8 @@ func TestKernelVerifyEvery(t *testing.T) {
 	l.waitRepairs(p, 1)
 }
 
-// The background check and Counters do not block changes. The check does not mistake concurrent changes for drift, and finds
-// real drift.
+// The background check and Counters do not block changes. The check does not mistake concurrent changes for drift, and
+// finds real drift.
 func TestKernelCheckWhileChanging(t *testing.T) {
 	l := &lab{t: t, node: nstest.New(t).Host("node")}
 	p := l.open(Config{VerifyEvery: -1})
@@ -123,7 +125,9 @@ func TestKernelCheckWhileChanging(t *testing.T) {
 		for i := 0; ctx.Err() == nil; i++ {
 			s, other := numberedService(i%1000, 3+i%3), numberedService(2000+i, 1)
 			for j := range s.Slices[0].Endpoints { // never the same: the check takes that for drift
-				s.Slices[0].Endpoints[j].Addr = netip.AddrFrom4([4]byte{12 + byte(j), byte(i >> 16), byte(i >> 8), byte(i)})
+				s.Slices[0].Endpoints[j].Addr = netip.AddrFrom4([4]byte{
+					12 + byte(j), byte(i >> 16), byte(i >> 8), byte(i),
+				})
 			}
 			if err := cmp.Or(p.Set(ctx, s, other), p.Delete(ctx, other.Key())); err != nil && ctx.Err() == nil {
 				t.Error(err)
@@ -147,13 +151,14 @@ func TestKernelCheckWhileChanging(t *testing.T) {
 	held := 0 // to mend
 	check := func() error {
 		takes := 0
-		err := p.plane.(*nftablesPlane).repairDrift(t.Context(), func(ctx context.Context) (context.Context, func(), error) {
-			takes++
-			if takes > nft.MaxDriftReads+1 {
-				held++
-			}
-			return p.lockChanges(ctx)
-		})
+		err := p.plane.(*nftablesPlane).repairDrift(t.Context(),
+			func(ctx context.Context) (context.Context, func(), error) {
+				takes++
+				if takes > nft.MaxDriftReads+1 {
+					held++
+				}
+				return p.lockChanges(ctx)
+			})
 		return err
 	}
 	for range 3 {
@@ -164,7 +169,9 @@ func TestKernelCheckWhileChanging(t *testing.T) {
 		t.Errorf("%d repairs, held up %d times, where nobody else changed anything", n, held)
 	}
 	still := string(all[1500].VIPs[0].AsSlice()) // nobody changes this one
-	l.deleteElements(&rules.Sets[rules.V4][rules.SetServices], func(e nft.Element) bool { return strings.HasPrefix(e.Key, still) })
+	l.deleteElements(&rules.Sets[rules.V4][rules.SetServices], func(e nft.Element) bool {
+		return strings.HasPrefix(e.Key, still)
+	})
 	if err := check(); err != nil {
 		t.Fatal(err)
 	}

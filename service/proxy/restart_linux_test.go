@@ -21,8 +21,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// An adopted table is completely represented in the ruleset. Services that are set afterwards replace their old elements,
-// and the rest stays.
+// An adopted table is completely represented in the ruleset. Services that are set afterwards replace their old
+// elements, and the rest stays.
 func TestAdopt(t *testing.T) {
 	for seed := range scale.Seeds(t, 50) {
 		r := rand.New(rand.NewPCG(5, seed))
@@ -88,7 +88,12 @@ func TestKernelSetAfterRestart(t *testing.T) {
 		k := p.plane.(*nftablesPlane)
 		k.owner.Conn.Close()
 		var err error
-		k.owner.Conn, err = nft.Open(nft.Config{NetNS: l.node.Path(), Table: nft.ProxyTable, Exclusive: true, MaxSend: 200_000})
+		k.owner.Conn, err = nft.Open(nft.Config{
+			NetNS:     l.node.Path(),
+			Table:     nft.ProxyTable,
+			Exclusive: true,
+			MaxSend:   200_000,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -109,8 +114,8 @@ func staticWatch(all ...clusterparts.Service) clusterparts.Watch[clusterparts.Se
 	return clusterparts.Of(clusterparts.Service.Key, all...)
 }
 
-// A proxy restarts, cleanly or not, while a client connects continuously. No connection fails, and no rule or element is
-// removed and re-added.
+// A proxy restarts, cleanly or not, while a client connects continuously. No connection fails, and no rule or element
+// is removed and re-added.
 func TestKernelRestart(t *testing.T) {
 	l := newLab(t, 3)
 	s, other := web(append(l.endpoints, l.endpoints6...)...), web(l.endpoints...)
@@ -179,7 +184,9 @@ func TestKernelRestart(t *testing.T) {
 // A process is killed during updates. Its rules carry traffic until the next process takes over.
 func TestKernelKilled(t *testing.T) {
 	services := func(i int) []clusterparts.Service {
-		es := []clusterparts.Endpoint{endpoint("10.10.0.2"), endpoint("fd10:0::2"), endpoint("10.10.1.2"), endpoint("fd10:1::2")}
+		es := []clusterparts.Endpoint{
+			endpoint("10.10.0.2"), endpoint("fd10:0::2"), endpoint("10.10.1.2"), endpoint("fd10:1::2"),
+		}
 		s := web(es[:2+i%2*2]...)
 		s.Ports = s.Ports[:1]
 		return []clusterparts.Service{s}
@@ -202,7 +209,8 @@ func TestKernelKilled(t *testing.T) {
 	var d *prober
 	for range 4 {
 		child := exec.Command(os.Args[0], "-test.run=^TestKernelKilled$")
-		child.Env = append(os.Environ(), fmt.Sprintf("PROXY_CHILD=/proc/%d/fd/%s", os.Getpid(), l.node.Path()[strings.LastIndex(l.node.Path(), "/")+1:]))
+		child.Env = append(os.Environ(), fmt.Sprintf("PROXY_CHILD=/proc/%d/fd/%s", os.Getpid(),
+			l.node.Path()[strings.LastIndex(l.node.Path(), "/")+1:]))
 		child.Stderr = os.Stderr
 		out, err := child.StdoutPipe()
 		if err != nil {

@@ -67,7 +67,8 @@ func (r *ruleset) replaceFrontend(o, n *frontendLayout) {
 	}
 }
 
-// vipRefChange returns how a VIP's reference count changes when n replaces o. Addresses within Config.VIPs are not counted.
+// vipRefChange returns how a VIP's reference count changes when n replaces o. Addresses within Config.VIPs are not
+// counted.
 func (r *ruleset) vipRefChange(o, n *frontendLayout) (a netip.Addr, by int) {
 	if n != nil && !n.published && n.adopted == nil {
 		a, by = n.addr.Addr(), 1
@@ -108,7 +109,9 @@ func (r *ruleset) buildPlan() *nft.Plan {
 		s.Elements = append(s.Elements, e)
 	}
 	// This is close to the order of the encoded keys, which speeds up the sort below.
-	for _, l := range slices.SortedFunc(maps.Values(r.frontends), func(a, b *frontendLayout) int { return compareFrontendKeys(a.frontendKey, b.frontendKey) }) {
+	for _, l := range slices.SortedFunc(maps.Values(r.frontends), func(a, b *frontendLayout) int {
+		return compareFrontendKeys(a.frontendKey, b.frontendKey)
+	}) {
 		f := l.ruleFamily()
 		l.forEachElement(func(set int, e nft.Element) { put(f, set, e) })
 	}
@@ -118,9 +121,15 @@ func (r *ruleset) buildPlan() *nft.Plan {
 	for a := range r.hairpin {
 		put(rules.FamilyOf(a), rules.SetHairpin, nft.Element{Key: string(nft.Bytes(nil).Addr(a).Addr(a))})
 	}
-	for set, all := range map[int][]netip.Prefix{rules.SetInside: r.ranges.inside, rules.SetVIPRanges: r.ranges.virtual} {
+	for set, all := range map[int][]netip.Prefix{
+		rules.SetInside:    r.ranges.inside,
+		rules.SetVIPRanges: r.ranges.virtual,
+	} {
 		for _, p := range slices.Concat(disjointPrefixes(all, false), disjointPrefixes(all, true)) {
-			put(rules.FamilyOf(p.Addr()), set, nft.Element{Key: string(nft.Bytes(nil).Addr(p.Addr())), End: string(nft.Bytes(nil).Addr(lastAddrOf(p)))})
+			put(rules.FamilyOf(p.Addr()), set, nft.Element{
+				Key: string(nft.Bytes(nil).Addr(p.Addr())),
+				End: string(nft.Bytes(nil).Addr(lastAddrOf(p))),
+			})
 		}
 	}
 	for _, c := range sorting.Collect(maps.Keys(r.classes), compareClasses) {
@@ -138,19 +147,21 @@ func compareClasses(a, b rules.Class) int {
 	return cmp.Or(cmp.Compare(a.Number, b.Number), cmp.Compare(a.N, b.N))
 }
 
-// Rules returns, as text, the nftables table that a Proxy in NFTables mode would install for this Config and these services.
-// The result is deterministic. Rules does not touch the system, except to check that a NetNS exists, so it cannot detect
-// VIPs that are local addresses.
+// Rules returns, as text, the nftables table that a Proxy in NFTables mode would install for this Config and these
+// services. The result is deterministic. Rules does not touch the system, except to check that a NetNS exists, so it
+// cannot detect VIPs that are local addresses.
 //
-// If cfg is invalid, the text is empty. Otherwise the error joins the *clusterparts.FieldErrors of rejected services, which
-// the text omits.
+// If cfg is invalid, the text is empty. Otherwise the error joins the *clusterparts.FieldErrors of rejected services,
+// which the text omits.
 func Rules(cfg Config, services []clusterparts.Service) (string, error) {
 	cfg.Mode = NFTables
 	if err := cfg.validate(); err != nil {
 		return "", err
 	}
 	t, rejections := newServiceTable(), []error(nil)
-	for _, s := range sorting.Collect(slices.Values(services), func(a, b clusterparts.Service) int { return cmp.Compare(a.Key(), b.Key()) }) {
+	for _, s := range sorting.Collect(slices.Values(services), func(a, b clusterparts.Service) int {
+		return cmp.Compare(a.Key(), b.Key())
+	}) {
 		fs, faults := buildFrontends(&s, &cfg)
 		rejections = append(rejections, faults...)
 		if len(faults) == 0 {
@@ -160,7 +171,8 @@ func Rules(cfg Config, services []clusterparts.Service) (string, error) {
 	for _, key := range slices.Sorted(maps.Keys(t.services)) {
 		rejections = append(rejections, t.conflictErrors(t.services[key])...)
 	}
-	r := buildRuleset(cmp.Or(cfg.Table, nft.ProxyTable), addrRanges{cfg.Inside, cfg.VIPs}, loopbackFrontends(t.allFrontends(), false), noSlots)
+	r := buildRuleset(cmp.Or(cfg.Table, nft.ProxyTable), addrRanges{cfg.Inside, cfg.VIPs},
+		loopbackFrontends(t.allFrontends(), false), noSlots)
 	return r.buildPlan().String(), errors.Join(rejections...)
 }
 

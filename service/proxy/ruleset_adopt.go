@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/service/proxy/internal/rules"
 )
 
-// adoptTable loads a table that was read from the kernel, so that frontends can be added to it or replace those in it. It
-// returns false if the table has a different layout; only the slots of its frontends are then meaningful.
+// adoptTable loads a table that was read from the kernel, so that frontends can be added to it or replace those in it.
+// It returns false if the table has a different layout; only the slots of its frontends are then meaningful.
 func (r *ruleset) adoptTable(p *nft.Plan) bool {
 	r.adoptFrontends(p)
 	want := rules.RequiredLayout(r.table)
@@ -66,9 +66,12 @@ func (r *ruleset) adoptFrontends(p *nft.Plan) {
 				}
 				l := r.frontends[k]
 				if l == nil {
-					// Its serving endpoints are unknown. The invalid entry is in no later list, so its UDP flows will be
-					// checked.
-					l = &frontendLayout{frontend: frontend{frontendKey: k, serving: make([]netip.AddrPort, 1)}, slots: slots[k]}
+					// Its serving endpoints are unknown. The invalid entry is in no later list, so its UDP flows will
+					// be checked.
+					l = &frontendLayout{
+						frontend: frontend{frontendKey: k, serving: make([]netip.AddrPort, 1)},
+						slots:    slots[k],
+					}
 					r.frontends[k] = l
 				}
 				l.adopted = append(l.adopted, element{set, nft.Element{Key: e.Key, End: e.End, Data: e.Data}})

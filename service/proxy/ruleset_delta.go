@@ -70,8 +70,8 @@ func diffElements(old, new []element) (removed, added []element) {
 	return slices.DeleteFunc(slices.Clone(old), func(e element) bool { return !was[e] }), added
 }
 
-// buildDelta computes the kernel's delta from the changed frontends alone, so its cost is independent of the size of the
-// table.
+// buildDelta computes the kernel's delta from the changed frontends alone, so its cost is independent of the size of
+// the table.
 func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 	d := &nft.Delta{Table: r.table}
 	type set struct {
@@ -83,7 +83,11 @@ func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 		e := changes[set{f, i}]
 		if e == nil {
 			n := len(s.new) // usually one element for each frontend
-			e = &nft.ElementDelta{Set: &rules.Sets[f][i], Del: make([]nft.Element, 0, n), Add: make([]nft.Element, 0, n)}
+			e = &nft.ElementDelta{
+				Set: &rules.Sets[f][i],
+				Del: make([]nft.Element, 0, n),
+				Add: make([]nft.Element, 0, n),
+			}
 			changes[set{f, i}] = e
 		}
 		return e
@@ -169,7 +173,9 @@ func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 		}
 	}
 	counted(vips, r.vips, rules.SetVIPs, func(a netip.Addr) nft.Bytes { return nft.Bytes(nil).Addr(a) })
-	counted(hairpin, r.hairpin, rules.SetHairpin, func(a netip.Addr) nft.Bytes { return nft.Bytes(nil).Addr(a).Addr(a) })
+	counted(hairpin, r.hairpin, rules.SetHairpin, func(a netip.Addr) nft.Bytes {
+		return nft.Bytes(nil).Addr(a).Addr(a)
+	})
 	for _, f := range rules.Families {
 		for i := range rules.Sets[f] {
 			if e := changes[set{f, i}]; e != nil {
@@ -202,7 +208,11 @@ func (r *ruleset) commitUpdate(s rulesetUpdate) {
 // withUpdate returns a copy of the ruleset with s applied.
 func (r *ruleset) withUpdate(s rulesetUpdate) *ruleset {
 	n := *r
-	n.frontends, n.classes, n.vips, n.hairpin, n.imbalance = maps.Clone(r.frontends), maps.Clone(r.classes), maps.Clone(r.vips), maps.Clone(r.hairpin), maps.Clone(r.imbalance)
+	n.frontends = maps.Clone(r.frontends)
+	n.classes = maps.Clone(r.classes)
+	n.vips = maps.Clone(r.vips)
+	n.hairpin = maps.Clone(r.hairpin)
+	n.imbalance = maps.Clone(r.imbalance)
 	n.commitUpdate(s)
 	return &n
 }

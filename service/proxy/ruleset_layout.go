@@ -36,7 +36,9 @@ func layOutFrontend(f frontend, old []netip.AddrPort) *frontendLayout {
 		l.class |= rules.Sticky
 	}
 	l.class |= uint32(len(l.slots))
-	if slices.ContainsFunc(l.slots[:min(l.inlineSlots(), len(l.slots))], func(a netip.AddrPort) bool { return a.Port() != l.slots[0].Port() }) {
+	if slices.ContainsFunc(l.slots[:min(l.inlineSlots(), len(l.slots))], func(a netip.AddrPort) bool {
+		return a.Port() != l.slots[0].Port()
+	}) {
 		l.class |= rules.MixedPorts
 	}
 	return l
@@ -84,7 +86,10 @@ func (l *frontendLayout) optionElements() (all []element) {
 			number := string(nft.Bytes(nil).Proto(ipProtocolNumber(l.proto))) + string(sum[:8])
 			all = append(all,
 				element{rules.SetEndpointIDs, nft.Element{Key: member, Data: number}},
-				element{rules.SetEndpointsByID, nft.Element{Key: number, Data: string(nft.Bytes(nil).Addr(to.Addr()).Port(to.Port()))}})
+				element{
+					rules.SetEndpointsByID,
+					nft.Element{Key: number, Data: string(nft.Bytes(nil).Addr(to.Addr()).Port(to.Port()))},
+				})
 		}
 	}
 	if l.outside {
@@ -92,7 +97,10 @@ func (l *frontendLayout) optionElements() (all []element) {
 	}
 	if l.affinity > 0 {
 		sum := sha256.Sum256([]byte(key))
-		all = append(all, element{rules.SetAffinityTimeouts, nft.Element{Key: key, Data: nft.U32(l.ruleFamily().Class(l.affinityClass()).ID()) + string(sum[:8])}})
+		all = append(all, element{
+			rules.SetAffinityTimeouts,
+			nft.Element{Key: key, Data: nft.U32(l.ruleFamily().Class(l.affinityClass()).ID()) + string(sum[:8])},
+		})
 	}
 	if l.published {
 		all = append(all, element{rules.SetPublished, nft.Element{Key: key}})
@@ -101,7 +109,10 @@ func (l *frontendLayout) optionElements() (all []element) {
 		all = append(all, element{rules.SetSourceRestricted, nft.Element{Key: key}})
 	}
 	for _, p := range l.sources {
-		all = append(all, element{rules.SetSourceRanges, nft.Element{Key: string(l.encodedKey().Addr(p.Addr())), End: string(l.encodedKey().Addr(lastAddrOf(p)))}})
+		all = append(all, element{
+			rules.SetSourceRanges,
+			nft.Element{Key: string(l.encodedKey().Addr(p.Addr())), End: string(l.encodedKey().Addr(lastAddrOf(p)))},
+		})
 	}
 	return all
 }
@@ -118,8 +129,8 @@ func lastAddrOf(p netip.Prefix) netip.Addr {
 // noElement is the dispatch element of a frontend that drops new connections.
 var noElement element
 
-// dispatchElement returns the element of "services" or "refused" that decides about new connections. key is the encoded key
-// of l.
+// dispatchElement returns the element of "services" or "refused" that decides about new connections. key is the encoded
+// key of l.
 func (l *frontendLayout) dispatchElement(key string) element {
 	if l == nil || len(l.slots) == 0 && l.verdict == clusterparts.Drop {
 		return noElement
@@ -178,7 +189,10 @@ func (l *frontendLayout) inlineSlots() int { return int(rules.InlineSlots(l.clas
 
 // slotElement returns an element of "slots". key is the frontend's encoded key, with spare capacity.
 func slotElement(key nft.Bytes, i int, to netip.AddrPort) nft.Element {
-	return nft.Element{Key: string(key.Mark(uint32(i))), Data: string(nft.Bytes(make([]byte, 0, 20)).Addr(to.Addr()).Port(to.Port()))}
+	return nft.Element{
+		Key:  string(key.Mark(uint32(i))),
+		Data: string(nft.Bytes(make([]byte, 0, 20)).Addr(to.Addr()).Port(to.Port())),
+	}
 }
 
 func (k frontendKey) ruleFamily() *rules.Family {

@@ -39,7 +39,8 @@ func TestPlan(t *testing.T) {
 	golden(t, "testdata/empty.golden", rules.Table(nft.ProxyTable, nil).String())
 	a, b, c := endpoint("10.0.0.1"), endpoint("10.0.0.2"), endpoint("fd00::1")
 	a.Weight, b.Weight, a.Node, b.Node, c.Node = 10, 20, "here", "there", "here"
-	p := buildRuleset(nft.ProxyTable, addrRanges{inside: podNetworks}, mustFrontends(t, "here", "", web(a, b, c)), noSlots).buildPlan()
+	p := buildRuleset(nft.ProxyTable, addrRanges{inside: podNetworks}, mustFrontends(t, "here", "", web(a, b, c)),
+		noSlots).buildPlan()
 	if err := p.Validate(); err != nil {
 		t.Fatal(err)
 	}
@@ -96,7 +97,8 @@ func checkVIPs(t *testing.T, seed uint64, p *nft.Plan, node, zone string, all []
 				proto uint8
 				want  string
 			}{{6, "reset"}, {17, "unreachable"}, {1, "unreachable"}} {
-				if got := outcomes(p, "prerouting", other.proto, netip.AddrPortFrom(vip, 9)); !maps.Equal(got, map[string]int{other.want: 1}) {
+				got := outcomes(p, "prerouting", other.proto, netip.AddrPortFrom(vip, 9))
+				if !maps.Equal(got, map[string]int{other.want: 1}) {
 					t.Fatalf("seed %d: %v, port 9: %v", seed, vip, got)
 				}
 			}
@@ -121,14 +123,19 @@ func checkPublished(t *testing.T, seed uint64, p *nft.Plan, node, zone string, s
 			for _, c := range []struct {
 				from clusterparts.Origin
 				src  []string
-			}{{clusterparts.FromInside, []string{"10.9.9.9", "fd09::9"}}, {clusterparts.FromOutside, []string{"192.0.2.77", "192.0.2.200", "2001:db8:2::2", "2001:db8:3::3"}}} {
+			}{
+				{clusterparts.FromInside, []string{"10.9.9.9", "fd09::9"}},
+				{clusterparts.FromOutside, []string{"192.0.2.77", "192.0.2.200", "2001:db8:2::2", "2001:db8:3::3"}},
+			} {
 				use, none := s.For(port.Name, a.Is6(), node, zone, c.from)
 				for _, from := range c.src {
 					src := netip.MustParseAddr(from)
 					if src.Is6() != a.Is6() {
 						continue
 					}
-					may := !slices.ContainsFunc(ranges, func(p netip.Prefix) bool { return p.Addr().Is6() == src.Is6() }) || inAnyPrefix(ranges, src)
+					may := !slices.ContainsFunc(ranges, func(p netip.Prefix) bool {
+						return p.Addr().Is6() == src.Is6()
+					}) || inAnyPrefix(ranges, src)
 					got, want := outcomesFrom(src, p, "prerouting", proto, dst), map[string]bool{}
 					for _, u := range use {
 						want[netip.AddrPortFrom(u.Addr, u.Port).String()] = true
@@ -145,7 +152,8 @@ func checkPublished(t *testing.T, seed uint64, p *nft.Plan, node, zone string, s
 						want["unreachable"] = true
 					}
 					if !maps.EqualFunc(got, want, func(int, bool) bool { return true }) {
-						t.Fatalf("seed %d: %v to %v %v, for %v: got %v, want %v\n%v", seed, src, dst, port.Protocol, ranges, got, want, p)
+						t.Fatalf("seed %d: %v to %v %v, for %v: got %v, want %v\n%v",
+							seed, src, dst, port.Protocol, ranges, got, want, p)
 					}
 				}
 			}
@@ -172,7 +180,8 @@ type affinityClients struct {
 	last map[string]string // expected endpoint by client and frontend
 }
 
-// check reconnects each client. It must reach its previous endpoint if that is still eligible, or else any eligible one.
+// check reconnects each client. It must reach its previous endpoint if that is still eligible, or else any eligible
+// one.
 func (c *affinityClients) check(t *testing.T, seed uint64, p *nft.Plan, node, zone string, s *clusterparts.Service) {
 	t.Helper()
 	if s.Affinity == 0 {
@@ -200,8 +209,16 @@ func (c *affinityClients) check(t *testing.T, seed uint64, p *nft.Plan, node, zo
 			may = map[string]bool{last: true}
 		}
 		packet := func(i uint32, kept map[string]string) *machine {
-			return &machine{plan: p, v6: a.Is6(), src: netip.MustParseAddr(src), asked: asked, dst: asked, proto: proto, kept: kept,
-				random: func(n uint32) uint32 { return i % n }}
+			return &machine{
+				plan:   p,
+				v6:     a.Is6(),
+				src:    netip.MustParseAddr(src),
+				asked:  asked,
+				dst:    asked,
+				proto:  proto,
+				kept:   kept,
+				random: func(n uint32) uint32 { return i % n },
+			}
 		}
 		got := map[string]bool{}
 		for i := range uint32(30) {
@@ -211,7 +228,8 @@ func (c *affinityClients) check(t *testing.T, seed uint64, p *nft.Plan, node, zo
 		}
 		for to := range got {
 			if !may[to] || len(may) == 1 && len(got) > 1 {
-				t.Fatalf("seed %d: %s to %v, was at %q: got %v, want %v\n%v", seed, src, asked, c.last[front], got, may, p)
+				t.Fatalf("seed %d: %s to %v, was at %q: got %v, want %v\n%v",
+					seed, src, asked, c.last[front], got, may, p)
 			}
 		}
 		m := packet(7, c.kept)
@@ -232,8 +250,8 @@ func (c *affinityClients) check(t *testing.T, seed uint64, p *nft.Plan, node, zo
 	}
 }
 
-// After each random change the rules agree with Service.For, and the incrementally written elements match a freshly built
-// plan.
+// After each random change the rules agree with Service.For, and the incrementally written elements match a freshly
+// built plan.
 func TestPlanAgainstFor(t *testing.T) {
 	for seed := range scale.Seeds(t, scale.ForRace(50, 10)) {
 		r := rand.New(rand.NewPCG(3, seed))
@@ -265,7 +283,8 @@ func TestPlanAgainstFor(t *testing.T) {
 			whole := rules.withUpdate(st).buildPlan()
 			rules.commitUpdate(st)
 			tab.markApplied()
-			if got := tab.allFrontends(); !slices.EqualFunc(got, want, func(a, b frontend) bool { return a.equal(&b) }) {
+			got := tab.allFrontends()
+			if !slices.EqualFunc(got, want, func(a, b frontend) bool { return a.equal(&b) }) {
 				t.Fatalf("seed %d: whole says %v, then there is %v", seed, want, got)
 			}
 			p := rules.buildPlan()
@@ -278,7 +297,8 @@ func TestPlanAgainstFor(t *testing.T) {
 			}
 			checkVIPs(t, seed, p, node, zone, slices.Collect(maps.Values(have)))
 			for _, a := range in.virtual { // the last address of the range is unused
-				if got := outcomes(p, "output", 6, netip.AddrPortFrom(lastAddrOf(a), 80)); !maps.Equal(got, map[string]int{"reset": 1}) {
+				got := outcomes(p, "output", 6, netip.AddrPortFrom(lastAddrOf(a), 80))
+				if !maps.Equal(got, map[string]int{"reset": 1}) {
 					t.Fatalf("seed %d: a packet to an address that no service has: %v", seed, got)
 				}
 			}
@@ -286,7 +306,9 @@ func TestPlanAgainstFor(t *testing.T) {
 				crowd.check(t, seed, p, node, zone, &s)
 			}
 			// A fresh plan differs only in slot order and unused chains.
-			fresh := buildRuleset("t", in, tab.allFrontends(), func(k frontendKey) []netip.AddrPort { return rules.frontends[k].slots })
+			fresh := buildRuleset("t", in, tab.allFrontends(), func(k frontendKey) []netip.AddrPort {
+				return rules.frontends[k].slots
+			})
 			fresh.keepClasses(rules)
 			if a, b := p.String(), fresh.buildPlan().String(); a != b {
 				t.Fatalf("seed %d: step by step\n%s\nat once\n%s", seed, a, b)
@@ -352,7 +374,9 @@ func (m elements) equal(t *testing.T, seed uint64, p *nft.Plan) {
 // Without a node name every endpoint counts as local, regardless of traffic policy.
 func TestNodeUnknown(t *testing.T) {
 	s := web(endpoint("10.0.0.1"))
-	s.InternalPolicy, s.ExternalPolicy, s.ExternalIPs = clusterparts.PolicyLocal, clusterparts.PolicyLocal, []netip.Addr{netip.MustParseAddr("198.51.100.7")}
+	s.InternalPolicy = clusterparts.PolicyLocal
+	s.ExternalPolicy = clusterparts.PolicyLocal
+	s.ExternalIPs = []netip.Addr{netip.MustParseAddr("198.51.100.7")}
 	s.Slices[0].Endpoints[0].Node = "there"
 	for _, f := range mustFrontends(t, "", "", s) {
 		if f.addr.Addr().Is4() && len(f.targets) != 1 {
@@ -397,13 +421,18 @@ func TestDeltaIsSmall(t *testing.T) {
 	}
 }
 
-// A table without the guards and the exemption of other proxies, and with masquerading for a family without pod networks, still takes changes at once.
+// A table without the guards and the exemption of other proxies, and with masquerading for a family without pod
+// networks, still takes changes at once.
 func TestAdoptsTableOfEarlierRelease(t *testing.T) {
 	old := rules.Table(nft.ProxyTable, podNetworks)
-	old.Chains = slices.DeleteFunc(old.Chains, func(c nft.Chain) bool { return c.Name == rules.InvalidInputChain || c.Name == "invalid-reset" })
+	old.Chains = slices.DeleteFunc(old.Chains, func(c nft.Chain) bool {
+		return c.Name == rules.InvalidInputChain || c.Name == "invalid-reset"
+	})
 	old.Sets = slices.DeleteFunc(old.Sets, func(s nft.Set) bool { return s.Name == "foreign4" || s.Name == "foreign6" })
 	for i, c := range old.Chains {
-		old.Chains[i].Rules = slices.DeleteFunc(c.Rules, func(r nft.Rule) bool { return r.ID == "foreign4" || r.ID == "foreign6" })
+		old.Chains[i].Rules = slices.DeleteFunc(c.Rules, func(r nft.Rule) bool {
+			return r.ID == "foreign4" || r.ID == "foreign6"
+		})
 	}
 	if !newRuleset(nft.ProxyTable, addrRanges{inside: podNetworks[:1]}).adoptTable(old) {
 		t.Error("it counts as another layout")

@@ -9,8 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
-// serviceTable holds the desired frontends of each service, resolves conflicts between them, and tracks what the data plane
-// has. It does no I/O.
+// serviceTable holds the desired frontends of each service, resolves conflicts between them, and tracks what the data
+// plane has. It does no I/O.
 type serviceTable struct {
 	wasAdopted     func(*frontend) bool // dataPlane.wasAdopted; may be nil
 	services       map[string]*serviceEntry
@@ -50,7 +50,9 @@ func (t *serviceTable) hasService(key string) bool {
 
 func (t *serviceTable) hasVIP(key string, a netip.Addr) bool {
 	e := t.services[key]
-	return e != nil && slices.ContainsFunc(e.wanted, func(f frontend) bool { return !f.published && f.addr.Addr() == a })
+	return e != nil && slices.ContainsFunc(e.wanted, func(f frontend) bool {
+		return !f.published && f.addr.Addr() == a
+	})
 }
 
 // claimKey is the unit of ownership: an address, port and protocol, for internal and external clients alike.
@@ -95,8 +97,8 @@ func (t *serviceTable) indexEntry(e *serviceEntry) {
 	}
 }
 
-// putService records the frontends that a service wants, sorted by key. The service becomes dirty, as do those that gain or
-// lose an address.
+// putService records the frontends that a service wants, sorted by key. The service becomes dirty, as do those that
+// gain or lose an address.
 func (t *serviceTable) putService(key string, wanted []frontend, deleted bool) *serviceEntry {
 	e := t.services[key]
 	if e == nil {
@@ -129,8 +131,8 @@ func (t *serviceTable) putService(key string, wanted []frontend, deleted bool) *
 	return e
 }
 
-// rankClaim ranks a virtual IP before any other address, because a writer of services could otherwise hijack one. Next it
-// prefers the previous owner.
+// rankClaim ranks a virtual IP before any other address, because a writer of services could otherwise hijack one. Next
+// it prefers the previous owner.
 func (t *serviceTable) rankClaim(k frontendKey, e *serviceEntry) int {
 	rank, f := 0, findFrontend(e.wanted, k)
 	if f.published {

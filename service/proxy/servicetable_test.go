@@ -41,8 +41,8 @@ func TestFailedDeleteKeepsOwner(t *testing.T) {
 	wantApplied(t, p, f)
 }
 
-// Random services compete for a few addresses, in changes that succeed, fail or are deferred. Each address is always served
-// for one of its claimants, virtual IPs first, and the table knows what was applied.
+// Random services compete for a few addresses, in changes that succeed, fail or are deferred. Each address is always
+// served for one of its claimants, virtual IPs first, and the table knows what was applied.
 func TestAddressOwnership(t *testing.T) {
 	no := errors.New("no")
 	for seed := range scale.Seeds(t, 600) {
@@ -95,7 +95,11 @@ type claimModel struct {
 // services adds n random services to all.
 func (m *claimModel) services(all map[string]clusterparts.Service, n int) (out []clusterparts.Service) {
 	for range n {
-		s := clusterparts.Service{Namespace: "default", Name: fmt.Sprint("s", m.r.IntN(5)), Ports: []clusterparts.ServicePort{{Port: 80}}}
+		s := clusterparts.Service{
+			Namespace: "default",
+			Name:      fmt.Sprint("s", m.r.IntN(5)),
+			Ports:     []clusterparts.ServicePort{{Port: 80}},
+		}
 		for _, to := range []*[]netip.Addr{&s.VIPs, &s.LoadBalancerIPs, &s.ExternalIPs} {
 			if m.r.IntN(2) == 0 {
 				*to = append(*to, netip.AddrFrom4([4]byte{10, 96, 0, byte(m.r.IntN(4))}))
@@ -151,12 +155,18 @@ func TestAddressConflict(t *testing.T) {
 	}
 	for _, n := range []string{"a", "c"} {
 		var fe *clusterparts.FieldError
-		if err := p.Set(ctx, namedService(n, "10.96.0.1")); !errors.As(err, &fe) || !strings.Contains(fe.Reason, "default/b") {
+		err := p.Set(ctx, namedService(n, "10.96.0.1"))
+		if !errors.As(err, &fe) || !strings.Contains(fe.Reason, "default/b") {
 			t.Errorf("%s: %v, want a FieldError that names b", n, err)
 		}
 	}
 	for range 2 {
-		if err := p.Apply(ctx, []clusterparts.Service{namedService("a", "10.96.0.1"), namedService("c", "10.96.0.1"), namedService("b", "10.96.0.1")}); !isRejection(err) {
+		err := p.Apply(ctx, []clusterparts.Service{
+			namedService("a", "10.96.0.1"),
+			namedService("c", "10.96.0.1"),
+			namedService("b", "10.96.0.1"),
+		})
+		if !isRejection(err) {
 			t.Errorf("Apply: %v", err)
 		}
 		if owner() != "default/b" {
@@ -193,10 +203,15 @@ func TestAddressConflict(t *testing.T) {
 // longer a VIP.
 func TestVIPsComeFirst(t *testing.T) {
 	leak.Check(t)
-	p, f := openFake(t, Config{External: []netip.Prefix{netip.MustParsePrefix("10.96.0.0/16")}, NodeAddrs: []netip.Addr{netip.MustParseAddr("192.0.2.1")}})
+	p, f := openFake(t, Config{
+		External:  []netip.Prefix{netip.MustParsePrefix("10.96.0.0/16")},
+		NodeAddrs: []netip.Addr{netip.MustParseAddr("192.0.2.1")},
+	})
 	ctx := t.Context()
 	owner := func(a string) string {
-		return strings.TrimPrefix(f.have[frontendKey{proto: clusterparts.TCP, addr: netip.MustParseAddrPort(a)}].service, "default/")
+		return strings.TrimPrefix(
+			f.have[frontendKey{proto: clusterparts.TCP, addr: netip.MustParseAddrPort(a)}].service, "default/",
+		)
 	}
 	thief, web := namedService("a", "10.96.0.2"), namedService("web", "10.96.0.1")
 	thief.ExternalIPs = web.VIPs

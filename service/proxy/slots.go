@@ -7,24 +7,24 @@ import (
 	"slices"
 )
 
-// randomSlots assigns targets, sorted by address, to slots of which the kernel picks one at random. Slots keep their value
-// in old where possible. See slotCounts for imbalance.
+// randomSlots assigns targets, sorted by address, to slots of which the kernel picks one at random. Slots keep their
+// value in old where possible. See slotCounts for imbalance.
 func randomSlots(old []netip.AddrPort, ts []target) (slots []netip.AddrPort, imbalance float64) {
 	counts, imbalance := slotCounts(ts)
 	return fillSlots(old, ts, counts), imbalance
 }
 
-// hashedSlots assigns targets to slots of which a hash of the client's address picks one. There are 256 to 16,384 slots, so
-// up to 160 targets of equal weight are within 1 % of their share. A change moves only the share of the targets that
-// changed.
+// hashedSlots assigns targets to slots of which a hash of the client's address picks one. There are 256 to 16,384
+// slots, so up to 160 targets of equal weight are within 1 % of their share. A change moves only the share of the
+// targets that changed.
 func hashedSlots(old []netip.AddrPort, ts []target) (slots []netip.AddrPort, imbalance float64) {
 	n := hashedSlotCount(len(ts), len(old))
 	counts, imbalance := largestRemainder(ts, totalWeight(ts), n)
 	return fillSlots(resizeSlots(old, n), ts, counts), imbalance
 }
 
-// maxRandomSlots limits the slots of a frontend, and thereby the number of chains: there is one for each slot count in use.
-// Only a frontend with more targets than this has more slots.
+// maxRandomSlots limits the slots of a frontend, and thereby the number of chains: there is one for each slot count in
+// use. Only a frontend with more targets than this has more slots.
 const maxRandomSlots = 4096
 
 // toleratedImbalance is accepted if the weights cannot be met exactly with maxRandomSlots.
@@ -105,8 +105,8 @@ func largestRemainder(ts []target, sum, n int) (counts []int, imbalance float64)
 	return counts, imbalance
 }
 
-// hashedSlotCount allows at least 100 slots for each target, up to 16,384 in total, so that none exceeds its share by more
-// than 1 %. The count does not shrink, because that would move clients.
+// hashedSlotCount allows at least 100 slots for each target, up to 16,384 in total, so that none exceeds its share by
+// more than 1 %. The count does not shrink, because that would move clients.
 func hashedSlotCount(targets, had int) int {
 	n := 256
 	for n < 100*targets && n < 1<<14 || n < targets || n < had && n < 1<<14 {
@@ -122,8 +122,8 @@ func totalWeight(ts []target) (n int) {
 	return n
 }
 
-// resizeSlots scales old to n slots and preserves relative positions, because the kernel scales a hash to the list and does
-// not take a remainder.
+// resizeSlots scales old to n slots and preserves relative positions, because the kernel scales a hash to the list and
+// does not take a remainder.
 func resizeSlots(old []netip.AddrPort, n int) []netip.AddrPort {
 	if len(old) == n || len(old) == 0 {
 		return append(old, make([]netip.AddrPort, n-len(old))...)
@@ -135,8 +135,8 @@ func resizeSlots(old []netip.AddrPort, n int) []netip.AddrPort {
 	return out
 }
 
-// fillSlots assigns the targets to slots, consuming counts. Slots keep their old value where possible: adding an endpoint of
-// weight 1 writes one slot, and removing one moves the last slot into its place.
+// fillSlots assigns the targets to slots, consuming counts. Slots keep their old value where possible: adding an
+// endpoint of weight 1 writes one slot, and removing one moves the last slot into its place.
 func fillSlots(old []netip.AddrPort, ts []target, counts []int) []netip.AddrPort {
 	total := 0
 	for _, n := range counts {
@@ -144,7 +144,9 @@ func fillSlots(old []netip.AddrPort, ts []target, counts []int) []netip.AddrPort
 	}
 	out := make([]netip.AddrPort, total)
 	for i := range min(len(old), total) {
-		at, there := slices.BinarySearchFunc(ts, old[i], func(t target, a netip.AddrPort) int { return t.addr.Compare(a) })
+		at, there := slices.BinarySearchFunc(ts, old[i], func(t target, a netip.AddrPort) int {
+			return t.addr.Compare(a)
+		})
 		if there && counts[at] > 0 {
 			counts[at]--
 			out[i] = old[i]

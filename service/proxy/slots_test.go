@@ -12,7 +12,10 @@ import (
 func TestSlotCounts(t *testing.T) {
 	ts := func(weights ...uint8) (out []target) {
 		for i, w := range weights {
-			out = append(out, target{addr: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}), 1), weight: w})
+			out = append(out, target{
+				addr:   netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}), 1),
+				weight: w,
+			})
 		}
 		return out
 	}

@@ -20,26 +20,30 @@ type Stats struct {
 	Synced    bool
 	Revision  uint64 // the last that Follow has applied, or 0
 
-	Unserved     int     // services with a setting that is not served; see Limits in the package comment
-	Refused      uint64  // rejections of a service or of one of its addresses
-	Changes      uint64  // applied to the data plane
-	Repairs      uint64  // times that changes by other programs to the kernel's table were repaired
-	Slots        int     // NFTables: elements that hold endpoints
-	Moduli       int     // NFTables: distinct total weights in use, each of which is a chain
-	Imbalance    float64 // NFTables: worst |share/ideal - 1| over all endpoints; 0 up to a total weight of 4,096
-	FlowsDeleted uint64  // NFTables: stale conntrack entries that were deleted: UDP flows, and unanswered ones of TCP and SCTP
-	Forgotten    uint64  // NFTables: connections that found the affinity map full, as of the last check or Counters
-	Connections  int     // Userspace: open
-	Accepted     uint64  // Userspace
-	Denied       uint64  // Userspace: rejected by Admit or SourceRanges
-	Failed       uint64  // Userspace: reached no endpoint, or the client disconnected first
-	Retried      uint64  // Userspace: endpoints that did not answer, after which another was tried
-	Dropped      uint64  // Userspace: UDP packets over a limit (1,024 sessions per frontend, 64 packets or 128 KiB queued per session) or outside SourceRanges
-	Missing      int     // Userspace: frontends without a listener, which are being retried; Problems says why
+	Unserved  int     // services with a setting that is not served; see Limits in the package comment
+	Refused   uint64  // rejections of a service or of one of its addresses
+	Changes   uint64  // applied to the data plane
+	Repairs   uint64  // times that changes by other programs to the kernel's table were repaired
+	Slots     int     // NFTables: elements that hold endpoints
+	Moduli    int     // NFTables: distinct total weights in use, each of which is a chain
+	Imbalance float64 // NFTables: worst |share/ideal - 1| over all endpoints; 0 up to a total weight of 4,096
+	// NFTables: stale conntrack entries that were deleted: UDP flows, and unanswered ones of TCP and SCTP.
+	FlowsDeleted uint64
+	Forgotten    uint64 // NFTables: connections that found the affinity map full, as of the last check or Counters
+	Connections  int    // Userspace: open
+	Accepted     uint64 // Userspace
+	Denied       uint64 // Userspace: rejected by Admit or SourceRanges
+	Failed       uint64 // Userspace: reached no endpoint, or the client disconnected first
+	Retried      uint64 // Userspace: endpoints that did not answer, after which another was tried
+	// Userspace: UDP packets over a limit (1,024 sessions per frontend, 64 packets or 128 KiB queued per session) or
+	// outside SourceRanges.
+	Dropped uint64
+	Missing int // Userspace: frontends without a listener, which are being retried; Problems says why
 
-	Withheld     int    // NFTables: services with a VIP that is not served while it is a local address
-	HostProblems int    // NFTables: settings of the host that keep traffic from its endpoints, as of the last check
-	HostWarnings string `prom:"-"` // NFTables: a line for each, which starts with its name, such as "net.ipv4.ip_forward: "
+	Withheld     int // NFTables: services with a VIP that is not served while it is a local address
+	HostProblems int // NFTables: settings of the host that keep traffic from its endpoints, as of the last check
+	// NFTables: a line for each, which starts with its name, such as "net.ipv4.ip_forward: "
+	HostWarnings string `prom:"-"`
 }
 
 // Counter counts the connections to one address and port of a service.
@@ -48,22 +52,24 @@ type Counter struct {
 	Port     string // the service port's name
 	Protocol clusterparts.Protocol
 	Addr     netip.AddrPort
-	// Connections (for UDP, flows) that clients have started, including rejected ones. In NFTables mode the kernel counts,
-	// so the numbers survive a restart that adopts the table.
+	// Connections (for UDP, flows) that clients have started, including rejected ones. In NFTables mode the kernel
+	// counts, so the numbers survive a restart that adopts the table.
 	Connections uint64
 }
 
 // Drift is a difference between the desired and the actual state of the data plane.
 type Drift struct {
-	What string // one line, such as "- slots 10.96.0.1 . tcp . 80 . 0 : 10.0.0.1 . 80"; '-' marks something extra, '+' something missing
+	// One line, such as "- slots 10.96.0.1 . tcp . 80 . 0 : 10.0.0.1 . 80"; '-' marks something extra, '+' something
+	// missing.
+	What string
 
 	// In Userspace mode, the frontend that has no listener. Otherwise zero.
 	Protocol clusterparts.Protocol
 	Addr     netip.AddrPort
 }
 
-// Counters returns the counters of all frontends, sorted by address. Its cost grows with their number, but it does not block
-// changes.
+// Counters returns the counters of all frontends, sorted by address. Its cost grows with their number, but it does not
+// block changes.
 func (p *Proxy) Counters(ctx context.Context) ([]Counter, error) {
 	_, unlock, err := p.lockChanges(ctx)
 	if err != nil {
@@ -89,9 +95,9 @@ func (p *Proxy) Counters(ctx context.Context) ([]Counter, error) {
 	return out, nil
 }
 
-// Verify compares the data plane with the desired state. It changes nothing, so it is safe on a system in doubt, but changes
-// wait for it. Apply, or the next check of Config.VerifyEvery, repairs what it finds. Before the first Apply or Synced,
-// rules that an earlier Proxy left count as drift.
+// Verify compares the data plane with the desired state. It changes nothing, so it is safe on a system in doubt, but
+// changes wait for it. Apply, or the next check of Config.VerifyEvery, repairs what it finds. Before the first Apply or
+// Synced, rules that an earlier Proxy left count as drift.
 func (p *Proxy) Verify(ctx context.Context) ([]Drift, error) {
 	ctx, unlock, err := p.lockChanges(ctx)
 	if err != nil {
@@ -128,13 +134,16 @@ type Problem struct {
 	Err      error
 }
 
-// Problems lists the addresses that cannot be listened on, the withheld VIPs, and the fields that this Config does not serve,
-// sorted by service. It is cheap while there are none, and does not wait for changes.
+// Problems lists the addresses that cannot be listened on, the withheld VIPs, and the fields that this Config does not
+// serve, sorted by service. It is cheap while there are none, and does not wait for changes.
 func (p *Proxy) Problems() []Problem {
 	all := p.plane.listProblems()
 	p.mu.Lock()
 	for key, withheld := range p.withheld {
-		all = append(all, Problem{Service: key, Reason: fmt.Sprintf("its VIP %v is an address of this machine", withheld[0].addr.Addr())})
+		all = append(all, Problem{
+			Service: key,
+			Reason:  fmt.Sprintf("its VIP %v is an address of this machine", withheld[0].addr.Addr()),
+		})
 	}
 	for key, fields := range p.unserved {
 		all = append(all, Problem{Service: key, Reason: "the proxy is not set up for " + fields})
@@ -155,6 +164,8 @@ func (p *Proxy) updateStats(f func(*Stats)) {
 // publishSizes copies the sizes of the service table into p.stats.
 func (p *Proxy) publishSizes() {
 	p.updateStats(func(s *Stats) {
-		s.Services, s.Fronts, s.Endpoints = len(p.table.services), len(p.table.claims.owners)-p.table.foreign, p.table.endpoints
+		s.Services = len(p.table.services)
+		s.Fronts = len(p.table.claims.owners) - p.table.foreign
+		s.Endpoints = p.table.endpoints
 	})
 }

@@ -13,9 +13,9 @@ import (
 // conntrackTimeout limits the listing and deletion of flows, which normally take milliseconds.
 const conntrackTimeout = 10 * time.Second
 
-// udpCleanup is the set of frontend addresses that may have stale UDP flows. Conntrack sends all packets of a flow where the
-// first one went, so a client that keeps its source port would follow a stale entry forever. For other protocols see
-// attemptCleanup.
+// udpCleanup is the set of frontend addresses that may have stale UDP flows. Conntrack sends all packets of a flow
+// where the first one went, so a client that keeps its source port would follow a stale entry forever. For other
+// protocols see attemptCleanup.
 //
 // An address stays in the set until its flows have been checked. Its endpoints are not stored, because they may change
 // before then.
@@ -51,9 +51,11 @@ func (s udpCleanup) conntrackFilters() (all []conntrack.Filter) {
 	return all
 }
 
-// deleteStaleFlows deletes the flows whose endpoint is not in the sorted list that serving returns for their address, and
-// counts them. It empties the set unless it fails.
-func (s udpCleanup) deleteStaleFlows(ctx context.Context, ct *conntrack.Conn, serving func(netip.AddrPort) []netip.AddrPort) (n uint64, err error) {
+// deleteStaleFlows deletes the flows whose endpoint is not in the sorted list that serving returns for their address,
+// and counts them. It empties the set unless it fails.
+func (s udpCleanup) deleteStaleFlows(
+	ctx context.Context, ct *conntrack.Conn, serving func(netip.AddrPort) []netip.AddrPort,
+) (n uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, conntrackTimeout)
 	defer cancel()
 	for _, filter := range s.conntrackFilters() {
@@ -104,12 +106,13 @@ func (p *nftablesPlane) cleanUpUDP(ctx context.Context, old, new []*frontendLayo
 		}
 	}
 	// The rules have changed already, so finish even if ctx is cancelled.
-	n, err := p.cleanup.deleteStaleFlows(context.WithoutCancel(ctx), p.owner.Conntrack, func(a netip.AddrPort) []netip.AddrPort {
-		if l := p.rules.frontends[frontendKey{proto: clusterparts.UDP, addr: a}]; l != nil {
-			return l.serving
-		}
-		return nil
-	})
+	n, err := p.cleanup.deleteStaleFlows(context.WithoutCancel(ctx), p.owner.Conntrack,
+		func(a netip.AddrPort) []netip.AddrPort {
+			if l := p.rules.frontends[frontendKey{proto: clusterparts.UDP, addr: a}]; l != nil {
+				return l.serving
+			}
+			return nil
+		})
 	p.flowsDeleted.Add(n)
 	if err != nil { // retried with the next change
 		p.owner.Log.Warn("proxy: cannot delete stale UDP flows", "error", err)

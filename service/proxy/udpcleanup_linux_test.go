@@ -57,8 +57,8 @@ func TestKernelUDP(t *testing.T) {
 	}
 }
 
-// A failed cleanup of UDP flows is retried with the next change of any service, and spares endpoints that were added in the
-// meantime.
+// A failed cleanup of UDP flows is retried with the next change of any service, and spares endpoints that were added in
+// the meantime.
 func TestKernelUDPCleanupRetried(t *testing.T) {
 	l := newLab(t, 3)
 	p := l.open(Config{})

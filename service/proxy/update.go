@@ -11,7 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// checkWritable says why direct changes are not allowed. Close comes first, because Follow may still be running after it.
+// checkWritable says why direct changes are not allowed. Close comes first, because Follow may still be running after
+// it.
 func (p *Proxy) checkWritable() error {
 	switch {
 	case p.ctx.Err() != nil:
@@ -22,12 +23,12 @@ func (p *Proxy) checkWritable() error {
 	return nil
 }
 
-// Set adds or updates services atomically, and returns when the change is in effect for new connections. An invalid service
-// is rejected with a *clusterparts.FieldError, and its last valid version stays in effect.
+// Set adds or updates services atomically, and returns when the change is in effect for new connections. An invalid
+// service is rejected with a *clusterparts.FieldError, and its last valid version stays in effect.
 //
-// If another service owns one of its addresses and ports, only that one is rejected, and the service gets it automatically
-// once it is free. The same holds for a virtual IP that is a local address. A virtual IP takes precedence over
-// another service's external IP or load-balancer address.
+// If another service owns one of its addresses and ports, only that one is rejected, and the service gets it
+// automatically once it is free. The same holds for a virtual IP that is a local address. A virtual IP takes precedence
+// over another service's external IP or load-balancer address.
 func (p *Proxy) Set(ctx context.Context, services ...clusterparts.Service) error {
 	if err := p.checkWritable(); err != nil {
 		return err
@@ -35,8 +36,8 @@ func (p *Proxy) Set(ctx context.Context, services ...clusterparts.Service) error
 	return p.setServices(ctx, services, false)
 }
 
-// Delete removes a service. An unknown key is not an error. Rules that an earlier Proxy left for it stay until the first
-// Apply or Synced.
+// Delete removes a service. An unknown key is not an error. Rules that an earlier Proxy left for it stay until the
+// first Apply or Synced.
 func (p *Proxy) Delete(ctx context.Context, key string) error {
 	if err := p.checkWritable(); err != nil {
 		return err
@@ -74,7 +75,8 @@ func (p *Proxy) setServices(ctx context.Context, services []clusterparts.Service
 		return errors.Join(rejections...)
 	}
 	if err := p.commitPending(ctx, deferred); err != nil {
-		rejections = append(rejections, fmt.Errorf("proxy: setting %d services, %s first: %w", len(accepted), accepted[0].key, err))
+		rejections = append(rejections, fmt.Errorf("proxy: setting %d services, %s first: %w",
+			len(accepted), accepted[0].key, err))
 		return errors.Join(rejections...)
 	}
 	for _, t := range accepted {
@@ -103,8 +105,8 @@ func (p *Proxy) deleteService(ctx context.Context, key string, deferred bool) er
 	return nil
 }
 
-// commitPending applies the table's pending changes, unless they are deferred until a full sync. On failure it rolls the
-// table back.
+// commitPending applies the table's pending changes, unless they are deferred until a full sync. On failure it rolls
+// the table back.
 func (p *Proxy) commitPending(ctx context.Context, deferred bool) error {
 	defer p.publishSizes()
 	p.deferring = deferred
@@ -134,9 +136,9 @@ func (p *Proxy) applyToPlane(ctx context.Context, c change) error {
 	return err
 }
 
-// Apply replaces all services with a complete snapshot. It reads the data plane back and repairs it, atomically for clients,
-// and returns when the result is in effect for new connections. Rejected services keep their last valid version; the error
-// joins all rejections, and the other services are applied.
+// Apply replaces all services with a complete snapshot. It reads the data plane back and repairs it, atomically for
+// clients, and returns when the result is in effect for new connections. Rejected services keep their last valid
+// version; the error joins all rejections, and the other services are applied.
 func (p *Proxy) Apply(ctx context.Context, all []clusterparts.Service) error {
 	if err := p.checkWritable(); err != nil {
 		return err

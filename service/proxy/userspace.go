@@ -20,8 +20,8 @@ import (
 // userspacePlane listens on each frontend and relays traffic to endpoints. The addresses must be local, as all of
 // 127.0.0.0/8 is. A frontend that cannot be listened on is logged, counted and retried, and does not affect the others.
 //
-// A TCP connection outlives the removal of its endpoint or frontend. A UDP session ends when its endpoint stops serving, so
-// that the client's next packet reaches another.
+// A TCP connection outlives the removal of its endpoint or frontend. A UDP session ends when its endpoint stops
+// serving, so that the client's next packet reaches another.
 type userspacePlane struct {
 	network clusterparts.Network
 	inside  []netip.Prefix
@@ -61,18 +61,30 @@ type listenerState struct {
 	targets  *targetSet
 }
 
-// listenRetryInterval is the delay between rounds of retries. It grows if a round would take more than a twentieth of the
-// time.
+// listenRetryInterval is the delay between rounds of retries. It grows if a round would take more than a twentieth of
+// the time.
 const listenRetryInterval = time.Second
 
 func openUserspace(cfg Config, _ lockFunc) (dataPlane, error) { return newUserspace(cfg), nil }
 
 func newUserspace(cfg Config) *userspacePlane {
-	u := &userspacePlane{network: cfg.Network, inside: cfg.Inside, log: cfg.Logger, listeners: map[frontendKey]*listener{}, conns: map[io.Closer]struct{}{}}
+	u := &userspacePlane{
+		network:   cfg.Network,
+		inside:    cfg.Inside,
+		log:       cfg.Logger,
+		listeners: map[frontendKey]*listener{},
+		conns:     map[io.Closer]struct{}{},
+	}
 	if u.network == nil {
 		u.network = clusterparts.SystemNetwork{}
 	}
-	u.dialer = endpointDialer{net: u.network, admit: cfg.Admit, fromClientAddr: cfg.ClientAddress, retried: func() { u.retried.Add(1) }, listensOn: u.listensOn}
+	u.dialer = endpointDialer{
+		net:            u.network,
+		admit:          cfg.Admit,
+		fromClientAddr: cfg.ClientAddress,
+		retried:        func() { u.retried.Add(1) },
+		listensOn:      u.listensOn,
+	}
 	u.ctx, u.cancel = context.WithCancel(context.Background())
 	return u
 }
@@ -115,7 +127,8 @@ func (u *userspacePlane) applyChange(ctx context.Context, c change) error {
 	}
 	for _, e := range fresh {
 		if err := u.startListening(ctx, e); err != nil {
-			u.log.Warn("proxy: cannot listen, trying again", "service", e.state.Load().frontend.service, "address", e.key.addr, "error", err)
+			u.log.Warn("proxy: cannot listen, trying again",
+				"service", e.state.Load().frontend.service, "address", e.key.addr, "error", err)
 		}
 	}
 	for _, k := range gone {
@@ -137,7 +150,9 @@ func (u *userspacePlane) listenersNotIn(all []frontend) (gone []frontendKey) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for k := range u.listeners {
-		_, in := slices.BinarySearchFunc(all, k, func(f frontend, k frontendKey) int { return compareFrontendKeys(f.frontendKey, k) })
+		_, in := slices.BinarySearchFunc(all, k, func(f frontend, k frontendKey) int {
+			return compareFrontendKeys(f.frontendKey, k)
+		})
 		if !in {
 			gone = append(gone, k)
 		}
@@ -199,17 +214,24 @@ func (u *userspacePlane) retryListeners() {
 func (u *userspacePlane) routeForClient(e *listener, client netip.Addr) *route {
 	f := &e.state.Load().frontend
 	outside := e.outside.Load() != nil && u.isExternalClient(client)
-	return &route{service: f.service, vip: f.addr, proto: f.proto, affinity: f.affinity, clients: &e.clients, targets: func() *targetSet {
-		if s := e.outside.Load(); outside && s != nil {
-			return s.targets
-		}
-		return e.state.Load().targets
-	}}
+	return &route{
+		service:  f.service,
+		vip:      f.addr,
+		proto:    f.proto,
+		affinity: f.affinity,
+		clients:  &e.clients,
+		targets: func() *targetSet {
+			if s := e.outside.Load(); outside && s != nil {
+				return s.targets
+			}
+			return e.state.Load().targets
+		},
+	}
 }
 
-// isExternalClient reports whether a client is neither a pod nor this machine. An address is local if the system would use
-// it as the source to reach it, which connecting a UDP socket shows without sending anything. This works in any namespace,
-// needs no list of interfaces, and is not misled by ip_nonlocal_bind.
+// isExternalClient reports whether a client is neither a pod nor this machine. An address is local if the system would
+// use it as the source to reach it, which connecting a UDP socket shows without sending anything. This works in any
+// namespace, needs no list of interfaces, and is not misled by ip_nonlocal_bind.
 func (u *userspacePlane) isExternalClient(client netip.Addr) bool {
 	if client.IsLoopback() || inAnyPrefix(u.inside, client) {
 		return false
@@ -252,7 +274,9 @@ func (u *userspacePlane) startListening(ctx context.Context, e *listener) error 
 	return nil
 }
 
-func (u *userspacePlane) openFrontendSocket(ctx context.Context, e *listener) (sock io.Closer, udp *udpSocket, serve func(), err error) {
+func (u *userspacePlane) openFrontendSocket(
+	ctx context.Context, e *listener,
+) (sock io.Closer, udp *udpSocket, serve func(), err error) {
 	switch e.key.proto {
 	case clusterparts.TCP:
 		l, err := u.network.Listen(ctx, "tcp", e.key.addr.String())

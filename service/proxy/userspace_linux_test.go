@@ -10,7 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// If a client resets its connection while no endpoint answers, its resources are freed long before all endpoints are tried.
+// If a client resets its connection while no endpoint answers, its resources are freed long before all endpoints are
+// tried.
 func TestUserspaceClientResets(t *testing.T) {
 	l := newLab(t, 0)
 	l.node.Addr("lo", "10.96.0.1/32")
@@ -29,7 +30,8 @@ func TestUserspaceClientResets(t *testing.T) {
 		c.(*net.TCPConn).SetLinger(0)
 		c.Close()
 	}
-	for end := time.Now().Add(40 * dialTimeout / 4); p.Stats().Accepted < 20 || p.Stats().Connections > 0; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(40 * dialTimeout / 4); p.Stats().Accepted < 20 ||
+		p.Stats().Connections > 0; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("%d connections are still open", p.Stats().Connections)
 		}

@@ -95,11 +95,12 @@ var errClientGone = errors.New("the client disconnected")
 // halfCloseGrace is how long the search for an endpoint continues after the client has closed its sending side.
 const halfCloseGrace = 15 * time.Second
 
-// clientWatcher detects that a client disconnects while it has no endpoint yet. Only a read shows that, so it buffers what
-// it reads.
+// clientWatcher detects that a client disconnects while it has no endpoint yet. Only a read shows that, so it buffers
+// what it reads.
 //
-// TCP does not distinguish a client that has left from one that has half-closed and awaits an answer. EOF therefore cancels
-// only the ctx of Admit, whose result still counts, and dialing continues for halfCloseGrace. A reset cancels both at once.
+// TCP does not distinguish a client that has left from one that has half-closed and awaits an answer. EOF therefore
+// cancels only the ctx of Admit, whose result still counts, and dialing continues for halfCloseGrace. A reset cancels
+// both at once.
 type clientWatcher struct {
 	client      net.Conn
 	startTimer  *time.Timer
@@ -111,8 +112,8 @@ type clientWatcher struct {
 	graceTimer  *time.Timer // likewise; nil without EOF
 }
 
-// watchClient starts to watch after a delay, by which time most clients have an endpoint. The returned ctx is cancelled when
-// the client no longer needs one.
+// watchClient starts to watch after a delay, by which time most clients have an endpoint. The returned ctx is cancelled
+// when the client no longer needs one.
 func watchClient(ctx context.Context, client net.Conn, after time.Duration) (context.Context, *clientWatcher) {
 	w := &clientWatcher{client: client, done: make(chan struct{})}
 	w.admitCtx, w.cancelAdmit = context.WithCancelCause(context.Background())

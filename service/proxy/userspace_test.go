@@ -65,12 +65,23 @@ func (b *backend) endpoint() netip.AddrPort { return unmappedAddrPort(b.Addr()) 
 
 // serviceAt is a service with one slice; all endpoints have the port of the first.
 func serviceAt(vip string, port uint16, proto clusterparts.Protocol, eps ...netip.AddrPort) clusterparts.Service {
-	s := clusterparts.Service{Namespace: "default", Name: "web", VIPs: []netip.Addr{netip.MustParseAddr(vip)},
-		Selector: clusterparts.Labels{"app": "web"}, Ports: []clusterparts.ServicePort{{Name: "http", Protocol: proto, Port: port}}}
+	s := clusterparts.Service{
+		Namespace: "default",
+		Name:      "web",
+		VIPs:      []netip.Addr{netip.MustParseAddr(vip)},
+		Selector:  clusterparts.Labels{"app": "web"},
+		Ports:     []clusterparts.ServicePort{{Name: "http", Protocol: proto, Port: port}},
+	}
 	for i, e := range eps {
-		s.Slices = append(s.Slices, &clusterparts.EndpointSlice{Namespace: "default", Name: fmt.Sprintf("web-%d", i), Service: "web",
+		s.Slices = append(s.Slices, &clusterparts.EndpointSlice{
+			Namespace: "default",
+			Name:      fmt.Sprintf("web-%d", i),
+			Service:   "web",
 			Ports:     []clusterparts.EndpointPort{{Name: "http", Protocol: proto, Port: e.Port()}},
-			Endpoints: []clusterparts.Endpoint{{Addr: e.Addr(), Pod: fmt.Sprintf("p%d", i), Ready: true, Serving: true}}})
+			Endpoints: []clusterparts.Endpoint{
+				{Addr: e.Addr(), Pod: fmt.Sprintf("p%d", i), Ready: true, Serving: true},
+			},
+		})
 	}
 	return s
 }
@@ -127,7 +138,8 @@ func freePort(t *testing.T) uint16 {
 	return unmappedAddrPort(l.Addr()).Port()
 }
 
-// An endpoint that points back at the proxy is skipped. Otherwise one connection would loop until file descriptors run out.
+// An endpoint that points back at the proxy is skipped. Otherwise one connection would loop until file descriptors run
+// out.
 func TestUserspaceAvoidsLoops(t *testing.T) {
 	leakCheck(t)
 	sys := clusterparts.SystemNetwork{}
@@ -242,7 +254,8 @@ func TestUserspaceAsksAdmit(t *testing.T) {
 	if _, err := readGreeting(sys, vip.String()); err != nil {
 		t.Errorf("allowed client: %v", err)
 	}
-	if f := seen.Load(); f.Endpoint != b.endpoint() || f.VIP != vip || f.Service != "default/web" || f.Pod != "default/p0" ||
+	f := seen.Load()
+	if f.Endpoint != b.endpoint() || f.VIP != vip || f.Service != "default/web" || f.Pod != "default/p0" ||
 		f.Protocol != clusterparts.TCP || f.Client.Addr() != netip.MustParseAddr("127.0.0.1") {
 		t.Errorf("asked about %+v", *f)
 	}
@@ -481,7 +494,9 @@ func TestUserspaceListensLater(t *testing.T) {
 		if d, err := p.Verify(t.Context()); err != nil || len(d) != 1 || !strings.Contains(d[0].What, vip+":80") {
 			t.Errorf("drift %v, %v", d, err)
 		}
-		if got := p.Problems(); len(got) != 1 || got[0].Service != one.Key() || !strings.Contains(got[0].Reason, vip+":80: another program has the port") {
+		got := p.Problems()
+		if len(got) != 1 || got[0].Service != one.Key() ||
+			!strings.Contains(got[0].Reason, vip+":80: another program has the port") {
 			t.Errorf("problems %v", got)
 		}
 		taken.Close()
@@ -549,7 +564,8 @@ func TestUserspaceSilentEndpoint(t *testing.T) {
 		serveTCP(t, n.Host("dead"), "dead", ":80")
 		n.Host("dead").Pause()
 		p := openUser(t, Config{Network: n.Host("proxy")})
-		mustSet(t, p, serviceAt(vip, 80, "", netip.AddrPortFrom(n.Host("dead").Addr(), 80), netip.AddrPortFrom(n.Host("alive").Addr(), 80)))
+		mustSet(t, p, serviceAt(vip, 80, "", netip.AddrPortFrom(n.Host("dead").Addr(), 80),
+			netip.AddrPortFrom(n.Host("alive").Addr(), 80)))
 		for range 10 {
 			start := time.Now()
 			l, err := readGreeting(n.Host("client"), vip+":80")
@@ -652,7 +668,9 @@ func TestUserspaceNamesAPortThatNeedsPrivilege(t *testing.T) {
 		if err := p.Apply(t.Context(), []clusterparts.Service{s}); err != nil {
 			t.Fatal(err)
 		}
-		if got := p.Problems(); len(got) != 1 || got[0].Service != s.Key() || !strings.Contains(got[0].Reason, vip+":80: the port needs root") {
+		got := p.Problems()
+		if len(got) != 1 || got[0].Service != s.Key() ||
+			!strings.Contains(got[0].Reason, vip+":80: the port needs root") {
 			t.Errorf("problems %v", got)
 		}
 	})

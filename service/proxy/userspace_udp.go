@@ -57,7 +57,8 @@ func (d *udpSocket) readClientPackets() {
 				return
 			}
 			// An ICMP error for an earlier reply, or a shortage of memory. The socket is still usable.
-			d.plane.log.Debug("proxy: reading packets", "service", d.listener.state.Load().frontend.service, "error", err)
+			d.plane.log.Debug("proxy: reading packets",
+				"service", d.listener.state.Load().frontend.service, "error", err)
 			if !d.plane.sleepUnlessClosed(time.Millisecond) {
 				return
 			}
@@ -82,8 +83,8 @@ func (s *udpSession) enqueuePacket(p []byte) bool {
 	return false
 }
 
-// sessionForClient finds or starts a client's session. It returns nil if the source is not allowed or the limit is reached, and
-// logs the limit once.
+// sessionForClient finds or starts a client's session. It returns nil if the source is not allowed or the limit is
+// reached, and logs the limit once.
 func (d *udpSocket) sessionForClient(from net.Addr) *udpSession {
 	s, shouldLog := d.findOrStartSession(from)
 	if shouldLog {
@@ -118,8 +119,8 @@ func (d *udpSocket) findOrStartSession(from net.Addr) (_ *udpSession, shouldLog 
 	return s, false
 }
 
-// evictIdleSession ends the session that is most likely over. Clients such as resolvers use a new port for each request, and
-// never signal the end.
+// evictIdleSession ends the session that is most likely over. Clients such as resolvers use a new port for each
+// request, and never signal the end.
 func (d *udpSocket) evictIdleSession() bool {
 	var oldest *udpSession
 	for _, s := range d.sessions {

@@ -12,11 +12,12 @@ import (
 // withheld address. Served VIPs are visited only if the machine's addresses have changed.
 const localVIPCheckInterval = time.Second
 
-// withholdsLocalVIPs reports whether a local address must not be a VIP. Its rules would cut off all other ports of the address,
-// including SSH, which Config.VIPs allows explicitly.
+// withholdsLocalVIPs reports whether a local address must not be a VIP. Its rules would cut off all other ports of the
+// address, including SSH, which Config.VIPs allows explicitly.
 func (c *Config) withholdsLocalVIPs() bool { return c.Mode == NFTables && len(c.VIPs) == 0 }
 
-// withholdLocalVIPs separates a service's frontends at new VIPs that are local addresses. watchLocalVIPs checks the others.
+// withholdLocalVIPs separates a service's frontends at new VIPs that are local addresses. watchLocalVIPs checks the
+// others.
 func (p *Proxy) withholdLocalVIPs(fs []frontend, isLocal func(netip.Addr) bool) (served, withheld []frontend) {
 	return splitLocalVIPs(fs, func(a netip.Addr) bool {
 		return p.cfg.withholdsLocalVIPs() && !p.table.hasVIP(fs[0].service, a) && isLocal(a)
@@ -39,7 +40,9 @@ func splitLocalVIPs(fs []frontend, isLocal func(netip.Addr) bool) (served, withh
 	if withheld == nil {
 		return fs, nil
 	}
-	return slices.DeleteFunc(slices.Clone(fs), func(f frontend) bool { return findFrontend(withheld, f.frontendKey) != nil }), withheld
+	return slices.DeleteFunc(slices.Clone(fs), func(f frontend) bool {
+		return findFrontend(withheld, f.frontendKey) != nil
+	}), withheld
 }
 
 // addrErrors returns an error for each address of a service that is withheld, or that another service owns.
@@ -47,7 +50,8 @@ func (t *serviceTable) addrErrors(e *serviceEntry, withheld []frontend) []error 
 	faults := t.conflictErrors(e)
 	for i := range withheld {
 		if f := &withheld[i]; i == 0 || f.field != withheld[i-1].field {
-			faults = append(faults, serviceFieldError(f.service, f.field, "is a local or broadcast address, and is served once it no longer is"))
+			faults = append(faults, serviceFieldError(f.service, f.field,
+				"is a local or broadcast address, and is served once it no longer is"))
 		}
 	}
 	return faults

@@ -23,7 +23,8 @@ func TestLocalVIPIsWithheldUntilFree(t *testing.T) {
 				f.mu.Lock()
 				defer f.mu.Unlock()
 				if len(f.have) != frontends || p.Stats().Withheld != withheld || p.Stats().Refused != 1 {
-					t.Errorf("%s: %d frontends, %+v; want %d, and %d withheld", how, len(f.have), p.Stats(), frontends, withheld)
+					t.Errorf("%s: %d frontends, %+v; want %d, and %d withheld",
+						how, len(f.have), p.Stats(), frontends, withheld)
 				}
 			}
 			before, after, withheld := 1, 2, 1

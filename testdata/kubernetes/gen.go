@@ -43,14 +43,38 @@ func main() {
 func fields() map[string][]string {
 	out := map[string][]string{}
 	for _, v := range []any{
-		metav1.ObjectMeta{}, metav1.ListMeta{},
-		corev1.Service{}, corev1.ServiceSpec{}, corev1.ServicePort{}, corev1.ServiceStatus{}, corev1.SessionAffinityConfig{},
-		corev1.ClientIPConfig{}, corev1.LoadBalancerStatus{}, corev1.LoadBalancerIngress{},
-		discoveryv1.EndpointSlice{}, discoveryv1.Endpoint{}, discoveryv1.EndpointConditions{}, discoveryv1.EndpointHints{},
-		discoveryv1.EndpointPort{}, discoveryv1.ForZone{}, discoveryv1.ForNode{}, corev1.ObjectReference{},
-		corev1.Pod{}, corev1.PodSpec{}, corev1.Container{}, corev1.ContainerPort{}, corev1.PodStatus{}, corev1.PodCondition{}, corev1.PodIP{},
-		corev1.Node{}, corev1.NodeSpec{}, corev1.NodeStatus{}, corev1.NodeAddress{},
-		corev1.Namespace{}, corev1.NamespaceSpec{}, corev1.NamespaceStatus{},
+		metav1.ObjectMeta{},
+		metav1.ListMeta{},
+		corev1.Service{},
+		corev1.ServiceSpec{},
+		corev1.ServicePort{},
+		corev1.ServiceStatus{},
+		corev1.SessionAffinityConfig{},
+		corev1.ClientIPConfig{},
+		corev1.LoadBalancerStatus{},
+		corev1.LoadBalancerIngress{},
+		discoveryv1.EndpointSlice{},
+		discoveryv1.Endpoint{},
+		discoveryv1.EndpointConditions{},
+		discoveryv1.EndpointHints{},
+		discoveryv1.EndpointPort{},
+		discoveryv1.ForZone{},
+		discoveryv1.ForNode{},
+		corev1.ObjectReference{},
+		corev1.Pod{},
+		corev1.PodSpec{},
+		corev1.Container{},
+		corev1.ContainerPort{},
+		corev1.PodStatus{},
+		corev1.PodCondition{},
+		corev1.PodIP{},
+		corev1.Node{},
+		corev1.NodeSpec{},
+		corev1.NodeStatus{},
+		corev1.NodeAddress{},
+		corev1.Namespace{},
+		corev1.NamespaceSpec{},
+		corev1.NamespaceStatus{},
 	} {
 		t := reflect.TypeOf(v)
 		var names []string
@@ -80,8 +104,14 @@ type answer struct {
 }
 
 func selectors() any {
-	sets := []labels.Set{nil, {"a": ""}, {"a": "x"}, {"a": "y", "b": "x"}, {"b": "z"}, {"in": "notin"}, {"a": "in", "x/c": "1"}, {"notin": "x", "b": ""}}
-	parts := []string{"a", "b", "in", "notin", "x/c", "-", "x", "y", "z", "1", "!", "=", "==", "!=", "(", ")", ",", ",", " ", " ", "in (", "notin (", "x,y)", ">", "", "a=x", "b in (x,z)", "a in (", "!a", "A_b.c-d"}
+	sets := []labels.Set{
+		nil, {"a": ""}, {"a": "x"}, {"a": "y", "b": "x"}, {"b": "z"}, {"in": "notin"}, {"a": "in", "x/c": "1"},
+		{"notin": "x", "b": ""},
+	}
+	parts := []string{
+		"a", "b", "in", "notin", "x/c", "-", "x", "y", "z", "1", "!", "=", "==", "!=", "(", ")", ",", ",", " ", " ",
+		"in (", "notin (", "x,y)", ">", "", "a=x", "b in (x,z)", "a in (", "!a", "A_b.c-d",
+	}
 	r := rand.New(rand.NewSource(1))
 	seen := map[string]bool{}
 	var out []answer

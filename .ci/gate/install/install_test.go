@@ -14,7 +14,10 @@ const (
 	root   = "../../.."
 )
 
-var userModules = []string{".", "prom", "raftstore/etcdapi", "cluster/container", "cluster/csi", "cluster/wireguard", "cluster/apiserver", "examples/orchestrator"}
+var userModules = []string{
+	".", "prom", "raftstore/etcdapi", "cluster/container", "cluster/csi", "cluster/wireguard", "cluster/apiserver",
+	"examples/orchestrator",
+}
 
 func run(t *testing.T, dir, program string, args ...string) string {
 	t.Helper()
@@ -49,14 +52,22 @@ func TestInstall(t *testing.T) {
 	t.Setenv("GOBIN", bin)
 	for _, program := range []string{"raftstore/etcdapi/etcdkv", "examples/orchestrator"} {
 		run(t, bin, withOrigin, "go", "install", "-ldflags=-s -w", module+"/"+program+"@latest")
-		if info := run(t, bin, "go", "version", "-m", filepath.Base(program)); !strings.Contains(info, "\tdep\t"+module+"\tv") || strings.Contains(info, "=>") {
+		info := run(t, bin, "go", "version", "-m", filepath.Base(program))
+		if !strings.Contains(info, "\tdep\t"+module+"\tv") || strings.Contains(info, "=>") {
 			t.Errorf("%s is not built from a version of the main module:\n%s", program, info)
 		}
 	}
 
-	for _, pkg := range []string{module + "/prom", module + "/cluster/container/image", module + "/cluster/csi", module + "/cluster/wireguard", module + "/cluster/apiserver"} {
+	for _, pkg := range []string{
+		module + "/prom",
+		module + "/cluster/container/image",
+		module + "/cluster/csi",
+		module + "/cluster/wireguard",
+		module + "/cluster/apiserver",
+	} {
 		user := t.TempDir()
-		if err := os.WriteFile(filepath.Join(user, "user.go"), []byte("package user\nimport _ \""+pkg+"\"\n"), 0o600); err != nil {
+		err := os.WriteFile(filepath.Join(user, "user.go"), []byte("package user\nimport _ \""+pkg+"\"\n"), 0o600)
+		if err != nil {
 			t.Fatal(err)
 		}
 		run(t, user, "go", "mod", "init", "example.com/user")
@@ -65,7 +76,8 @@ func TestInstall(t *testing.T) {
 	}
 }
 
-// useEmptyModuleCache keeps this commit out of the usual cache. All other modules come from there, and nothing from the network.
+// useEmptyModuleCache keeps this commit out of the usual cache. All other modules come from there, and nothing from the
+// network.
 func useEmptyModuleCache(t *testing.T) {
 	t.Helper()
 	for _, dir := range userModules[1:] {

@@ -1,5 +1,5 @@
-// Package apiserver is the workload that starts kube-apiserver. It is apart from package contender, whose programs are also
-// measured by their size.
+// Package apiserver is the workload that starts kube-apiserver. It is apart from package contender, whose programs are
+// also measured by their size.
 package apiserver
 
 import (
@@ -59,8 +59,10 @@ func timeAPIServer(ctx context.Context, dir string, addrs []string) (time.Durati
 		return 0, err
 	}
 	command := exec.Command(Path, "--etcd-servers=http://"+strings.Join(addrs, ",http://"), "--cert-dir="+dir,
-		"--bind-address=127.0.0.1", "--advertise-address=192.0.2.1", "--secure-port="+strconv.Itoa(listener.Addr().(*net.TCPAddr).Port),
-		"--service-cluster-ip-range=10.0.0.0/24", "--authorization-mode=RBAC", "--service-account-issuer=https://issuer.test",
+		"--bind-address=127.0.0.1",
+		"--advertise-address=192.0.2.1", "--secure-port="+strconv.Itoa(listener.Addr().(*net.TCPAddr).Port),
+		"--service-cluster-ip-range=10.0.0.0/24", "--authorization-mode=RBAC",
+		"--service-account-issuer=https://issuer.test",
 		"--service-account-key-file="+keyFile, "--service-account-signing-key-file="+keyFile)
 	var log bytes.Buffer
 	command.Stderr = &log
@@ -81,8 +83,10 @@ func awaitReadiness(ctx context.Context, url string) bool {
 		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, // it makes its own certificate
 	}}
 	defer client.CloseIdleConnections()
-	for end := time.Now().Add(time.Minute); ctx.Err() == nil && time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-		if response, err := client.Get(url); err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK {
+	for end := time.Now().Add(time.Minute); ctx.Err() == nil &&
+		time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+		response, err := client.Get(url)
+		if err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK {
 			return true
 		}
 	}

@@ -8,8 +8,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/memnet"
 )
 
-// host is a machine that can stall: its member blocks on sending and receives nothing while its clock runs on, as in the
-// Lifeguard paper. (A paused memnet host alone would still accept sends.)
+// host is a machine that can stall: its member blocks on sending and receives nothing while its clock runs on, as in
+// the Lifeguard paper. (A paused memnet host alone would still accept sends.)
 type host struct {
 	*memnet.Host
 	mu      sync.Mutex

@@ -1,5 +1,5 @@
-// Gossip runs the membership scenarios in virtual time on an in-memory network, with ours, plain memberlist or serf, and
-// measures the time to converge.
+// Gossip runs the membership scenarios in virtual time on an in-memory network, with ours, plain memberlist or serf,
+// and measures the time to converge.
 package main
 
 import (
@@ -21,7 +21,8 @@ var openers = map[string]opener{"ours": openOurs, "memberlist": openMemberlist, 
 
 func main() {
 	if len(os.Args) != 6 || openers[os.Args[1]] == nil || scenarios[os.Args[2]] == nil {
-		fmt.Fprintln(os.Stderr, "usage: gossip ours|memberlist|serf life|moved|cut|paused-8|paused-32 FILE MEMBERS SEED")
+		fmt.Fprintln(os.Stderr,
+			"usage: gossip ours|memberlist|serf life|moved|cut|paused-8|paused-32 FILE MEMBERS SEED")
 		os.Exit(2)
 	}
 	args := os.Args
@@ -35,8 +36,8 @@ func main() {
 	}}}, nil, nil)
 }
 
-// run runs a scenario in virtual time, writes its figures to a file and exits the process: memberlist's probes outlive it,
-// and a synctest bubble would wait for them.
+// run runs a scenario in virtual time, writes its figures to a file and exits the process: memberlist's probes outlive
+// it, and a synctest bubble would wait for them.
 func run(t *testing.T, open opener, tell func(*scenario, int), file, members, seed string) error {
 	n, err1 := strconv.Atoi(members)
 	chance, err2 := strconv.ParseUint(seed, 10, 64)
@@ -72,6 +73,6 @@ type member interface {
 	shutDown()                        // stop without notifying the others
 }
 
-// opener starts a member that advertises value. If failed is not nil, it is called for each member that this one declares
-// failed.
+// opener starts a member that advertises value. If failed is not nil, it is called for each member that this one
+// declares failed.
 type opener func(h *host, name string, seeds []string, value string, failed func(name string)) (member, error)

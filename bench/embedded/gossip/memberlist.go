@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// memberlistNode is memberlist with our preset's timings, used as documented: it joins through a seed, and retries every
-// second.
+// memberlistNode is memberlist with our preset's timings, used as documented: it joins through a seed, and retries
+// every second.
 type memberlistNode struct {
 	*memberlist.Memberlist
 	meta *metaDelegate
@@ -48,7 +48,9 @@ func memberlistConfig(h *host, name string) (*memberlist.Config, error) {
 	cfg := memberlist.DefaultLANConfig()
 	cfg.Name, cfg.Transport = name, t
 	cfg.BindAddr, cfg.BindPort, cfg.AdvertisePort = h.Addr().String(), 7946, 7946
-	cfg.ProbeInterval, cfg.ProbeTimeout, cfg.GossipInterval = 500*time.Millisecond, 200*time.Millisecond, 100*time.Millisecond
+	cfg.ProbeInterval = 500 * time.Millisecond
+	cfg.ProbeTimeout = 200 * time.Millisecond
+	cfg.GossipInterval = 100 * time.Millisecond
 	cfg.Logger = log.New(io.Discard, "", 0)
 	return cfg, nil
 }
@@ -147,7 +149,12 @@ type memoryTransport struct {
 }
 
 func newMemoryTransport(h *host) (*memoryTransport, error) {
-	w := &memoryTransport{host: h, packets: make(chan *memberlist.Packet), streams: make(chan net.Conn), ended: make(chan struct{})}
+	w := &memoryTransport{
+		host:    h,
+		packets: make(chan *memberlist.Packet),
+		streams: make(chan net.Conn),
+		ended:   make(chan struct{}),
+	}
 	addr := h.Addr().String() + ":7946"
 	var err error
 	w.tcp, err = h.Listen(context.Background(), "tcp", addr)

@@ -61,8 +61,8 @@ func (s *scenario) addMember(name, host, value, seed string, failed func(name st
 	return m
 }
 
-// startCluster opens n members and waits until all see all. If failed is not nil, it is called whenever one member declares another
-// failed.
+// startCluster opens n members and waits until all see all. If failed is not nil, it is called whenever one member
+// declares another failed.
 func (s *scenario) startCluster(n int, failed func(by int, name string)) {
 	for i := range n {
 		var at func(string)
@@ -119,7 +119,9 @@ func (s *scenario) runLifecycle(n int) {
 	x := s.addMember("x", "x", "new", s.memberAddress(1), nil)
 	s.timeUntil("join", func(m member) bool { return m.aliveCount() == n+1 && m.hasValue("x", "new") })
 	waitToSettle()
-	s.timeCallUntil(func() error { return x.advertise("changed") }, "update", func(m member) bool { return m.hasValue("x", "changed") })
+	s.timeCallUntil(func() error { return x.advertise("changed") }, "update", func(m member) bool {
+		return m.hasValue("x", "changed")
+	})
 	delete(s.members, "x")
 	s.timeCallUntil(x.leave, "leave", s.seesMembers(n))
 	s.crash(7)
@@ -178,8 +180,8 @@ func (s *scenario) runPartition(n int) {
 	s.timeUntil("heal", s.seesMembers(n))
 }
 
-// runPauses is Lifeguard's test: for two minutes, some members repeatedly stall for 16 s and run for 100 ms. It counts how
-// often a healthy member is declared failed, by any member and by healthy members only.
+// runPauses is Lifeguard's test: for two minutes, some members repeatedly stall for 16 s and run for 100 ms. It counts
+// how often a healthy member is declared failed, by any member and by healthy members only.
 func (s *scenario) runPauses(n, sick int) {
 	var began atomic.Bool
 	var victims, byWell, rightly atomic.Int64

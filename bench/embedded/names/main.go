@@ -24,13 +24,17 @@ import (
 
 func main() {
 	contender.Main(map[string]contender.Work{
-		"ours": serverWorkload(serveOurs, cpuMicros), "cache": serveCache, "miekg": serverWorkload(serveMiekg, cpuMicros), "raw": serveConstant,
-		"ours-allocations": serverWorkload(serveOurs, allocations), "miekg-allocations": serverWorkload(serveMiekg, allocations),
+		"ours":              serverWorkload(serveOurs, cpuMicros),
+		"cache":             serveCache,
+		"miekg":             serverWorkload(serveMiekg, cpuMicros),
+		"raw":               serveConstant,
+		"ours-allocations":  serverWorkload(serveOurs, allocations),
+		"miekg-allocations": serverWorkload(serveMiekg, allocations),
 	})
 }
 
-// serverWorkload serves on the address in its first argument. It prints its resource usage at startup and for each line of
-// input.
+// serverWorkload serves on the address in its first argument. It prints its resource usage at startup and for each line
+// of input.
 func serverWorkload(serve func(address string) (stop func() error, err error), used func() int64) contender.Work {
 	return func(_ context.Context, args []string) (f contender.Figures, err error) {
 		runtime.GOMAXPROCS(1)
@@ -66,8 +70,13 @@ const services = 10_000
 
 func service(i int) clusterparts.Service {
 	return clusterparts.Service{
-		Namespace: fmt.Sprint("ns", i%100), Name: fmt.Sprint("s", i), Ports: []clusterparts.ServicePort{{Name: "http", Port: 80}},
-		VIPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 96, byte(i >> 8), byte(i)}), netip.AddrFrom16([16]byte{0: 0xfd, 14: byte(i >> 8), 15: byte(i)})},
+		Namespace: fmt.Sprint("ns", i%100),
+		Name:      fmt.Sprint("s", i),
+		Ports:     []clusterparts.ServicePort{{Name: "http", Port: 80}},
+		VIPs: []netip.Addr{
+			netip.AddrFrom4([4]byte{10, 96, byte(i >> 8), byte(i)}),
+			netip.AddrFrom16([16]byte{0: 0xfd, 14: byte(i >> 8), 15: byte(i)}),
+		},
 	}
 }
 
@@ -107,7 +116,11 @@ func serveCache(ctx context.Context, args []string) (contender.Figures, error) {
 		}
 		local := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("127.0.0.0/8")}
 		srv, err := dns.Open(dns.Config{
-			Listen: []string{address}, Routes: map[string]dns.Source{".": forwarder}, RateLimit: 1_000_000, Clients: local, Recursion: local,
+			Listen:    []string{address},
+			Routes:    map[string]dns.Source{".": forwarder},
+			RateLimit: 1_000_000,
+			Clients:   local,
+			Recursion: local,
 		})
 		if err != nil {
 			return nil, errors.Join(err, forwarder.Close())
@@ -126,32 +139,44 @@ func serveMiekg(address string) (func() error, error) {
 		s := service(i)
 		name := s.Name + "." + s.Namespace + ".svc.cluster.local."
 		port := "_http._tcp." + name
-		table[name] = []mdns.RR{&mdns.A{Hdr: header(name, mdns.TypeA), A: s.VIPs[0].AsSlice()}, &mdns.AAAA{Hdr: header(name, mdns.TypeAAAA), AAAA: s.VIPs[1].AsSlice()}}
+		table[name] = []mdns.RR{
+			&mdns.A{Hdr: header(name, mdns.TypeA), A: s.VIPs[0].AsSlice()},
+			&mdns.AAAA{Hdr: header(name, mdns.TypeAAAA), AAAA: s.VIPs[1].AsSlice()},
+		}
 		table[port] = []mdns.RR{&mdns.SRV{Hdr: header(port, mdns.TypeSRV), Weight: 100, Port: 80, Target: name}}
 	}
-	soa := &mdns.SOA{Hdr: header("cluster.local.", mdns.TypeSOA), Ns: "ns.dns.cluster.local.", Mbox: "hostmaster.cluster.local.", Minttl: 5}
+	soa := &mdns.SOA{
+		Hdr:    header("cluster.local.", mdns.TypeSOA),
+		Ns:     "ns.dns.cluster.local.",
+		Mbox:   "hostmaster.cluster.local.",
+		Minttl: 5,
+	}
 	pc, err := net.ListenPacket("udp", address)
 	if err != nil {
 		return nil, err
 	}
 	started, served := make(chan struct{}), make(chan error, 1)
-	srv := &mdns.Server{PacketConn: pc, NotifyStartedFunc: func() { close(started) }, Handler: mdns.HandlerFunc(func(w mdns.ResponseWriter, q *mdns.Msg) {
-		m := new(mdns.Msg).SetReply(q)
-		m.Authoritative = true
-		records, ok := table[q.Question[0].Name]
-		for _, rr := range records {
-			if rr.Header().Rrtype == q.Question[0].Qtype {
-				m.Answer = append(m.Answer, rr)
+	srv := &mdns.Server{
+		PacketConn:        pc,
+		NotifyStartedFunc: func() { close(started) },
+		Handler: mdns.HandlerFunc(func(w mdns.ResponseWriter, q *mdns.Msg) {
+			m := new(mdns.Msg).SetReply(q)
+			m.Authoritative = true
+			records, ok := table[q.Question[0].Name]
+			for _, rr := range records {
+				if rr.Header().Rrtype == q.Question[0].Qtype {
+					m.Answer = append(m.Answer, rr)
+				}
+				if srv, ok := rr.(*mdns.SRV); ok {
+					m.Extra = append(m.Extra, table[srv.Target]...)
+				}
 			}
-			if srv, ok := rr.(*mdns.SRV); ok {
-				m.Extra = append(m.Extra, table[srv.Target]...)
+			if !ok {
+				m.Rcode, m.Ns = mdns.RcodeNameError, []mdns.RR{soa}
 			}
-		}
-		if !ok {
-			m.Rcode, m.Ns = mdns.RcodeNameError, []mdns.RR{soa}
-		}
-		w.WriteMsg(m) //nolint:errcheck // the client counts what arrives
-	})}
+			w.WriteMsg(m) //nolint:errcheck // the client counts what arrives
+		}),
+	}
 	go func() { served <- srv.ActivateAndServe() }()
 	select {
 	case <-started:
@@ -161,7 +186,8 @@ func serveMiekg(address string) (func() error, error) {
 	}
 }
 
-// serveConstant measures the cost of the sockets alone: our read loop with a constant response, whose length is the second argument.
+// serveConstant measures the cost of the sockets alone: our read loop with a constant response, whose length is the
+// second argument.
 func serveConstant(ctx context.Context, args []string) (contender.Figures, error) {
 	length, err := strconv.Atoi(args[1])
 	if err != nil {

@@ -1,7 +1,7 @@
 // Proxy is the single-core server of the gateway rows: ours, or a bare httputil.ReverseProxy.
 //
-// Its arguments are the address to serve, the backends' addresses joined by commas, the number of hosts, and the access log.
-// It prints a figure at startup and for each line of input.
+// Its arguments are the address to serve, the backends' addresses joined by commas, the number of hosts, and the access
+// log. It prints a figure at startup and for each line of input.
 package main
 
 import (
@@ -40,10 +40,13 @@ type settings struct {
 func main() {
 	runtime.GOMAXPROCS(1)
 	contender.Main(map[string]contender.Work{
-		"ours": withSettings(serveOurs), "reload": withSettings(serveAndReload), "bare": withSettings(serveBare),
-		"reload-cycles": withSettings(serveByCycles),
-		"match":         withSettings(func(s settings) error { return timeMatches(s, s.hosts*routesPerHost) }),
-		"match-few":     withSettings(func(s settings) error { return timeMatches(s, 100) }), "match-allocations": withSettings(countMatchAllocations),
+		"ours":              withSettings(serveOurs),
+		"reload":            withSettings(serveAndReload),
+		"bare":              withSettings(serveBare),
+		"reload-cycles":     withSettings(serveByCycles),
+		"match":             withSettings(func(s settings) error { return timeMatches(s, s.hosts*routesPerHost) }),
+		"match-few":         withSettings(func(s settings) error { return timeMatches(s, 100) }),
+		"match-allocations": withSettings(countMatchAllocations),
 	})
 }
 
@@ -78,25 +81,29 @@ func releaseGarbage() (float64, error) {
 	return 0, nil
 }
 
-// newSpec returns routes that each have a rate limit by client address, which never refuses. No two versions have a route in common.
+// newSpec returns routes that each have a rate limit by client address, which never refuses. No two versions have a
+// route in common.
 func newSpec(s settings, version int) gateway.Spec {
 	spec := gateway.Spec{Listeners: []gateway.Listener{{Name: "http", Addr: s.addr}}}
 	spec.Routes = make([]gateway.Route, 0, s.hosts*routesPerHost)
 	for host := range s.hosts {
 		for path := range routesPerHost {
 			spec.Routes = append(spec.Routes, gateway.Route{
-				Name:       fmt.Sprintf("h%d-r%d-v%d", host, path, version),
-				Hosts:      []string{fmt.Sprintf("h%d.example.test", host)},
-				Matches:    []gateway.Match{{Prefix: fmt.Sprintf("/api/r%d/", path)}},
-				Backends:   []gateway.Backend{{Addrs: s.backends}},
-				RateLimits: []gateway.RateLimit{{Name: "clients", By: gateway.RequestKey{Address: true}, Requests: 1_000_000}},
+				Name:     fmt.Sprintf("h%d-r%d-v%d", host, path, version),
+				Hosts:    []string{fmt.Sprintf("h%d.example.test", host)},
+				Matches:  []gateway.Match{{Prefix: fmt.Sprintf("/api/r%d/", path)}},
+				Backends: []gateway.Backend{{Addrs: s.backends}},
+				RateLimits: []gateway.RateLimit{
+					{Name: "clients", By: gateway.RequestKey{Address: true}, Requests: 1_000_000},
+				},
 			})
 		}
 	}
 	return spec
 }
 
-// withGateway serves with an access log in JSON, which is buffered as that of nginx is. Caddy and HAProxy have no such setting.
+// withGateway serves with an access log in JSON, which is buffered as that of nginx is. Caddy and HAProxy have no such
+// setting.
 func withGateway(s settings, use func(*gateway.Gateway) error) error {
 	routes, err := gateway.NewRoutes(newSpec(s, 0))
 	if err != nil {
@@ -107,7 +114,10 @@ func withGateway(s settings, use func(*gateway.Gateway) error) error {
 		return err
 	}
 	defer log.Close()
-	g, err := gateway.Open(gateway.Config{Routes: routes, AccessLog: slog.New(gateway.NewJSONHandler(gateway.NewLogBuffer(log)))})
+	g, err := gateway.Open(gateway.Config{
+		Routes:    routes,
+		AccessLog: slog.New(gateway.NewJSONHandler(gateway.NewLogBuffer(log))),
+	})
 	if err != nil {
 		return err
 	}
@@ -131,7 +141,8 @@ func newReloader(s settings) func(*gateway.Gateway) error {
 	}
 }
 
-// serveAndReload replaces all routes in each turn, whose figure is the milliseconds for checking, compiling and storing them.
+// serveAndReload replaces all routes in each turn, whose figure is the milliseconds for checking, compiling and storing
+// them.
 func serveAndReload(s settings) error {
 	reload := newReloader(s)
 	return withGateway(s, func(g *gateway.Gateway) error {
@@ -146,8 +157,8 @@ func serveAndReload(s settings) error {
 // longestCycle ends a turn when the requests have stopped.
 const longestCycle = time.Minute
 
-// serveByCycles ends each turn but the one at startup with a garbage collection that has come by itself. Every second one replaces
-// all routes until then, again and again. The figure is the number of reloads.
+// serveByCycles ends each turn but the one at startup with a garbage collection that has come by itself. Every second
+// one replaces all routes until then, again and again. The figure is the number of reloads.
 func serveByCycles(s settings) error {
 	reload, turn := newReloader(s), -1
 	return withGateway(s, func(g *gateway.Gateway) error {
@@ -173,8 +184,9 @@ func serveByCycles(s settings) error {
 	})
 }
 
-// newMatchPass returns a function that matches as many requests as there are routes, for so many distinct routes in random order. With
-// all of them, the table is not in the processor's nearest caches. The request itself is, as in a server that has just parsed it.
+// newMatchPass returns a function that matches as many requests as there are routes, for so many distinct routes in
+// random order. With all of them, the table is not in the processor's nearest caches. The request itself is, as in a
+// server that has just parsed it.
 func newMatchPass(s settings, distinct int) (pass func() error, matches float64, err error) {
 	spec := newSpec(s, 0)
 	routes, err := gateway.NewRoutes(spec)

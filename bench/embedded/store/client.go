@@ -23,7 +23,11 @@ func startWithClient(ctx context.Context, dir string) (*cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.client, err = client.Open(client.Config{Servers: []string{c.call.AdvertisedHost()}, OnlyServers: true, Cluster: "c"})
+	c.client, err = client.Open(client.Config{
+		Servers:     []string{c.call.AdvertisedHost()},
+		OnlyServers: true,
+		Cluster:     "c",
+	})
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}

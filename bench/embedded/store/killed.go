@@ -18,7 +18,14 @@ func (s singleNode) Put(ctx context.Context, key string, value []byte) error {
 }
 
 func startSingleNode(_ context.Context, dir string, index int, peers, _ []string) (contender.Node, error) {
-	s, err := raftstore.Open(raftstore.Config{Name: string(rune('a' + index)), Dir: dir, Listen: peers[index], Cluster: "c", BootstrapExpect: len(peers), Join: peers})
+	s, err := raftstore.Open(raftstore.Config{
+		Name:            string(rune('a' + index)),
+		Dir:             dir,
+		Listen:          peers[index],
+		Cluster:         "c",
+		BootstrapExpect: len(peers),
+		Join:            peers,
+	})
 	if err != nil {
 		return nil, err
 	}

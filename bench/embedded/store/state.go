@@ -36,8 +36,8 @@ func (c *cluster) Range(ctx context.Context, from, to string, limit int) (n int,
 	return n, nil
 }
 
-// Snapshot writes enough entries to trigger a snapshot on all three nodes at once, which is more work than a backup of one
-// node.
+// Snapshot writes enough entries to trigger a snapshot on all three nodes at once, which is more work than a backup of
+// one node.
 func (c *cluster) Snapshot(ctx context.Context, _ string, begun func()) error {
 	before := map[*raftstore.Store]raftstore.Stats{}
 	for _, s := range c.stores {

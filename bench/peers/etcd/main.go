@@ -95,7 +95,9 @@ func startServers(ctx context.Context, dir string) (addrs []string, stop func() 
 }
 
 // leaser adapts start to a workload with leases.
-func leaser(start func(context.Context, string) (contender.Cluster, error)) func(context.Context, string) (contender.Leaser, error) {
+func leaser(
+	start func(context.Context, string) (contender.Cluster, error),
+) func(context.Context, string) (contender.Leaser, error) {
 	return func(ctx context.Context, dir string) (contender.Leaser, error) {
 		c, err := start(ctx, dir)
 		if err != nil {
@@ -106,7 +108,9 @@ func leaser(start func(context.Context, string) (contender.Cluster, error)) func
 }
 
 // watched adapts start to a workload with watches.
-func watched(start func(context.Context, string) (contender.Cluster, error)) func(context.Context, string) (contender.Watched, error) {
+func watched(
+	start func(context.Context, string) (contender.Cluster, error),
+) func(context.Context, string) (contender.Watched, error) {
 	return func(ctx context.Context, dir string) (contender.Watched, error) {
 		c, err := start(ctx, dir)
 		if err != nil {

@@ -23,7 +23,8 @@ func big(ctx context.Context, dir string) (contender.Big, error) {
 
 type bigCluster struct{ *cluster }
 
-// Put tries again after etcd's 7 s, which a defragmentation exceeds on a slow disk. The wait counts in the gap between puts.
+// Put tries again after etcd's 7 s, which a defragmentation exceeds on a slow disk. The wait counts in the gap between
+// puts.
 func (c bigCluster) Put(ctx context.Context, key string, value []byte) error {
 	for {
 		if err := c.cluster.Put(ctx, key, value); !errors.Is(err, rpctypes.ErrTimeout) {

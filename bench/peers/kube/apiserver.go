@@ -22,8 +22,8 @@ import (
 	batchdefaults "k8s.io/kubernetes/pkg/apis/batch/v1"
 )
 
-// apiServer adds to the fake clientset what controllers rely on: defaults, generated names, versions and conflicts, the status
-// subresource, graceful deletion and finalizers.
+// apiServer adds to the fake clientset what controllers rely on: defaults, generated names, versions and conflicts, the
+// status subresource, graceful deletion and finalizers.
 type apiServer struct {
 	clienttesting.ObjectTracker
 	client   *fake.Clientset
@@ -36,7 +36,10 @@ type apiServer struct {
 }
 
 func newAPIServer() *apiServer {
-	s := &apiServer{client: fake.NewSimpleClientset(), defaults: runtime.NewScheme()} //nolint:staticcheck // as in start
+	s := &apiServer{
+		client:   fake.NewSimpleClientset(),
+		defaults: runtime.NewScheme(),
+	} //nolint:staticcheck // as in start
 	s.ObjectTracker = s.client.Tracker()
 	must(appsdefaults.RegisterDefaults(s.defaults))
 	must(batchdefaults.RegisterDefaults(s.defaults))
@@ -76,7 +79,9 @@ func structField(o runtime.Object, name string) reflect.Value {
 	return reflect.ValueOf(o).Elem().FieldByName(name)
 }
 
-func (s *apiServer) Create(r schema.GroupVersionResource, o runtime.Object, ns string, _ ...metav1.CreateOptions) error {
+func (s *apiServer) Create(
+	r schema.GroupVersionResource, o runtime.Object, ns string, _ ...metav1.CreateOptions,
+) error {
 	m, serial := o.(metav1.Object), s.nextSerial()
 	if m.GetName() == "" {
 		m.SetName(m.GetGenerateName() + serial)
@@ -95,7 +100,10 @@ func (s *apiServer) Create(r schema.GroupVersionResource, o runtime.Object, ns s
 func (s *apiServer) applyDefaults(o runtime.Object) {
 	if j, ok := o.(*batch.Job); ok { // mirrors generateSelector of k8s.io/kubernetes/pkg/registry/batch/job
 		uid, labels := string(j.UID), j.Spec.Template.Labels
-		labels[batch.ControllerUidLabel], labels["controller-uid"], labels[batch.JobNameLabel], labels["job-name"] = uid, uid, j.Name, j.Name
+		labels[batch.ControllerUidLabel] = uid
+		labels["controller-uid"] = uid
+		labels[batch.JobNameLabel] = j.Name
+		labels["job-name"] = j.Name
 		j.Spec.Selector = &metav1.LabelSelector{MatchLabels: map[string]string{batch.ControllerUidLabel: uid}}
 	}
 	s.defaults.Default(o)
@@ -105,7 +113,9 @@ func (s *apiServer) Patch(r schema.GroupVersionResource, o runtime.Object, ns st
 	return s.Update(r, o, ns)
 }
 
-func (s *apiServer) Update(r schema.GroupVersionResource, o runtime.Object, ns string, _ ...metav1.UpdateOptions) error {
+func (s *apiServer) Update(
+	r schema.GroupVersionResource, o runtime.Object, ns string, _ ...metav1.UpdateOptions,
+) error {
 	m := o.(metav1.Object)
 	old, err := s.Get(r, ns, m.GetName())
 	if err != nil {
@@ -113,7 +123,8 @@ func (s *apiServer) Update(r schema.GroupVersionResource, o runtime.Object, ns s
 	}
 	stored := old.(metav1.Object)
 	if version := m.GetResourceVersion(); version != "" && version != stored.GetResourceVersion() {
-		return apierrors.NewConflict(r.GroupResource(), m.GetName(), fmt.Errorf("it is no longer at version %s", version))
+		return apierrors.NewConflict(r.GroupResource(), m.GetName(),
+			fmt.Errorf("it is no longer at version %s", version))
 	}
 	m.SetUID(stored.GetUID())
 	m.SetResourceVersion(stored.GetResourceVersion())

@@ -42,7 +42,10 @@ func cluster(seed uint64) (objects []runtime.Object) {
 	d := &draw{Rand: rand.New(rand.NewPCG(seed, 0))}
 	for _, name := range namespaces {
 		objects = append(objects, &v1.Namespace{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Namespace"},
-			ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{v1.LabelMetadataName: name, "team": one(d, "red", "blue")}}})
+			ObjectMeta: metav1.ObjectMeta{
+				Name:   name,
+				Labels: map[string]string{v1.LabelMetadataName: name, "team": one(d, "red", "blue")},
+			}})
 	}
 	disks := d.chance(25)
 	if disks {
@@ -52,8 +55,19 @@ func cluster(seed uint64) (objects []runtime.Object) {
 	for i := range count {
 		objects = append(objects, d.node(i))
 		if disks {
-			objects = append(objects, &storage.CSINode{TypeMeta: metav1.TypeMeta{APIVersion: "storage.k8s.io/v1", Kind: "CSINode"}, ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprint("n", i)},
-				Spec: storage.CSINodeSpec{Drivers: []storage.CSINodeDriver{{Name: driver, NodeID: fmt.Sprint("n", i), Allocatable: &storage.VolumeNodeResources{Count: new(int32(1 + d.IntN(3)))}}}}})
+			objects = append(objects, &storage.CSINode{
+				TypeMeta:   metav1.TypeMeta{APIVersion: "storage.k8s.io/v1", Kind: "CSINode"},
+				ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprint("n", i)},
+				Spec: storage.CSINodeSpec{
+					Drivers: []storage.CSINodeDriver{
+						{
+							Name:        driver,
+							NodeID:      fmt.Sprint("n", i),
+							Allocatable: &storage.VolumeNodeResources{Count: new(int32(1 + d.IntN(3)))},
+						},
+					},
+				},
+			})
 		}
 	}
 	taken := map[string]bool{} // host ports and claims in use; any claim may be limited to one pod
@@ -65,8 +79,12 @@ func cluster(seed uint64) (objects []runtime.Object) {
 	for range d.IntN(3 * count) {
 		p := d.pod(disks)
 		p.Spec.NodeName, p.Status.Phase = fmt.Sprint("n", d.IntN(count)), v1.PodRunning
-		p.Spec.Volumes = slices.DeleteFunc(p.Spec.Volumes, func(v v1.Volume) bool { return take(p.Namespace + "/" + v.PersistentVolumeClaim.ClaimName) })
-		p.Spec.Containers[0].Ports = slices.DeleteFunc(p.Spec.Containers[0].Ports, func(c v1.ContainerPort) bool { return take(fmt.Sprint(p.Spec.NodeName, c.ContainerPort)) })
+		p.Spec.Volumes = slices.DeleteFunc(p.Spec.Volumes, func(v v1.Volume) bool {
+			return take(p.Namespace + "/" + v.PersistentVolumeClaim.ClaimName)
+		})
+		p.Spec.Containers[0].Ports = slices.DeleteFunc(p.Spec.Containers[0].Ports, func(c v1.ContainerPort) bool {
+			return take(fmt.Sprint(p.Spec.NodeName, c.ContainerPort))
+		})
 		p.Status.StartTime = &metav1.Time{Time: time.Date(2026, 1, 1, 0, 0, d.pods, 0, time.UTC)}
 		if d.chance(10) {
 			p.DeletionTimestamp = &metav1.Time{Time: time.Date(2026, 1, 2, 0, 0, 0, 0, time.UTC)}
@@ -74,10 +92,17 @@ func cluster(seed uint64) (objects []runtime.Object) {
 		objects = append(objects, p)
 	}
 	for i := range d.IntN(3) {
-		objects = append(objects, &policy.PodDisruptionBudget{TypeMeta: metav1.TypeMeta{APIVersion: "policy/v1", Kind: "PodDisruptionBudget"},
+		objects = append(objects, &policy.PodDisruptionBudget{
+			TypeMeta:   metav1.TypeMeta{APIVersion: "policy/v1", Kind: "PodDisruptionBudget"},
 			ObjectMeta: metav1.ObjectMeta{Namespace: one(d, namespaces...), Name: fmt.Sprint("budget-", i)},
 			Spec:       policy.PodDisruptionBudgetSpec{MinAvailable: new(intstr.FromInt32(1)), Selector: d.selector()},
-			Status:     policy.PodDisruptionBudgetStatus{DisruptionsAllowed: int32(d.IntN(2)), CurrentHealthy: 1, DesiredHealthy: 1, ExpectedPods: 1}})
+			Status: policy.PodDisruptionBudgetStatus{
+				DisruptionsAllowed: int32(d.IntN(2)),
+				CurrentHealthy:     1,
+				DesiredHealthy:     1,
+				ExpectedPods:       1,
+			},
+		})
 	}
 	for range 1 + d.IntN(4) {
 		p := d.pod(disks)
@@ -92,7 +117,10 @@ func cluster(seed uint64) (objects []runtime.Object) {
 
 func (d *draw) node(i int) *v1.Node {
 	name := fmt.Sprint("n", i)
-	n := &v1.Node{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Node"}, ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{v1.LabelHostname: name}}}
+	n := &v1.Node{
+		TypeMeta:   metav1.TypeMeta{APIVersion: "v1", Kind: "Node"},
+		ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{v1.LabelHostname: name}},
+	}
 	if d.chance(85) {
 		n.Labels[v1.LabelTopologyZone] = one(d, "a", "b", "c")
 	}
@@ -102,20 +130,30 @@ func (d *draw) node(i int) *v1.Node {
 	if d.chance(60) {
 		n.Labels["cores"] = one(d, "2", "4", "8", "many")
 	}
-	n.Status.Allocatable = v1.ResourceList{v1.ResourceCPU: resource.MustParse(one(d, "2", "2500m", "4", "6")), v1.ResourceMemory: resource.MustParse(one(d, "3Gi", "4Gi", "8G")),
-		v1.ResourcePods: resource.MustParse(one(d, "3", "5", "110"))}
+	n.Status.Allocatable = v1.ResourceList{
+		v1.ResourceCPU:    resource.MustParse(one(d, "2", "2500m", "4", "6")),
+		v1.ResourceMemory: resource.MustParse(one(d, "3Gi", "4Gi", "8G")),
+		v1.ResourcePods:   resource.MustParse(one(d, "3", "5", "110")),
+	}
 	if d.chance(30) {
 		n.Status.Allocatable["example.com/gpu"] = resource.MustParse(one(d, "0", "1", "2"))
 	}
 	for range max(0, d.IntN(8)-5) {
-		t := v1.Taint{Key: one(d, "k", "l"), Value: one(d, "", "1", "2"), Effect: one(d, v1.TaintEffectNoSchedule, v1.TaintEffectNoExecute, v1.TaintEffectPreferNoSchedule)}
+		t := v1.Taint{
+			Key:    one(d, "k", "l"),
+			Value:  one(d, "", "1", "2"),
+			Effect: one(d, v1.TaintEffectNoSchedule, v1.TaintEffectNoExecute, v1.TaintEffectPreferNoSchedule),
+		}
 		if !slices.ContainsFunc(n.Spec.Taints, func(o v1.Taint) bool { return o.MatchTaint(&t) }) {
 			n.Spec.Taints = append(n.Spec.Taints, t)
 		}
 	}
 	if d.chance(10) { // as the node controller does it
 		n.Spec.Unschedulable = true
-		n.Spec.Taints = append(n.Spec.Taints, v1.Taint{Key: v1.TaintNodeUnschedulable, Effect: v1.TaintEffectNoSchedule})
+		n.Spec.Taints = append(n.Spec.Taints, v1.Taint{
+			Key:    v1.TaintNodeUnschedulable,
+			Effect: v1.TaintEffectNoSchedule,
+		})
 	}
 	return n
 }
@@ -123,7 +161,15 @@ func (d *draw) node(i int) *v1.Node {
 func (d *draw) pod(disks bool) *v1.Pod {
 	d.pods++
 	name := fmt.Sprint("p", d.pods)
-	p := &v1.Pod{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Pod"}, ObjectMeta: metav1.ObjectMeta{Namespace: one(d, namespaces...), Name: name, UID: types.UID(name), Labels: map[string]string{}}}
+	p := &v1.Pod{
+		TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Pod"},
+		ObjectMeta: metav1.ObjectMeta{
+			Namespace: one(d, namespaces...),
+			Name:      name,
+			UID:       types.UID(name),
+			Labels:    map[string]string{},
+		},
+	}
 	if d.chance(90) {
 		p.Labels["app"] = one(d, "a", "b")
 	}
@@ -139,17 +185,30 @@ func (d *draw) pod(disks bool) *v1.Pod {
 		s.PreemptionPolicy = new(v1.PreemptNever)
 	}
 	for i := range 1 + d.IntN(2) {
-		s.Containers = append(s.Containers, v1.Container{Name: fmt.Sprint("c", i), Image: "i", Resources: d.resources()})
+		s.Containers = append(s.Containers, v1.Container{
+			Name:      fmt.Sprint("c", i),
+			Image:     "i",
+			Resources: d.resources(),
+		})
 	}
 	if d.chance(20) {
 		init := v1.Container{Name: "init", Image: "i", Resources: d.resources()}
 		if d.chance(40) {
 			init.RestartPolicy = new(v1.ContainerRestartPolicyAlways)
 		}
-		s.InitContainers = append(s.InitContainers, init, v1.Container{Name: "init-2", Image: "i", Resources: d.resources()})
+		s.InitContainers = append(s.InitContainers, init, v1.Container{
+			Name:      "init-2",
+			Image:     "i",
+			Resources: d.resources(),
+		})
 	}
 	if d.chance(10) {
-		s.Resources = &v1.ResourceRequirements{Requests: v1.ResourceList{v1.ResourceCPU: resource.MustParse("2"), v1.ResourceMemory: resource.MustParse("3Gi")}}
+		s.Resources = &v1.ResourceRequirements{
+			Requests: v1.ResourceList{
+				v1.ResourceCPU:    resource.MustParse("2"),
+				v1.ResourceMemory: resource.MustParse("3Gi"),
+			},
+		}
 	}
 	if d.chance(10) {
 		s.Overhead = v1.ResourceList{v1.ResourceCPU: resource.MustParse("250m")}
@@ -160,7 +219,12 @@ func (d *draw) pod(disks bool) *v1.Pod {
 	if disks && d.chance(40) {
 		for _, i := range d.Perm(6)[:1+d.IntN(2)] {
 			claim := fmt.Sprint(p.Namespace, "-", i)
-			s.Volumes = append(s.Volumes, v1.Volume{Name: fmt.Sprint("v", len(s.Volumes)), VolumeSource: v1.VolumeSource{PersistentVolumeClaim: &v1.PersistentVolumeClaimVolumeSource{ClaimName: claim}}})
+			s.Volumes = append(s.Volumes, v1.Volume{
+				Name: fmt.Sprint("v", len(s.Volumes)),
+				VolumeSource: v1.VolumeSource{
+					PersistentVolumeClaim: &v1.PersistentVolumeClaimVolumeSource{ClaimName: claim},
+				},
+			})
 		}
 	}
 	return p
@@ -207,7 +271,11 @@ func (d *draw) ports(s *v1.PodSpec) {
 
 func (d *draw) tolerations(s *v1.PodSpec) {
 	for range max(0, d.IntN(5)-2) {
-		t := v1.Toleration{Key: one(d, "k", "l"), Operator: one(d, "", v1.TolerationOpEqual, v1.TolerationOpExists), Effect: one(d, "", v1.TaintEffectNoSchedule, v1.TaintEffectNoExecute)}
+		t := v1.Toleration{
+			Key:      one(d, "k", "l"),
+			Operator: one(d, "", v1.TolerationOpEqual, v1.TolerationOpExists),
+			Effect:   one(d, "", v1.TaintEffectNoSchedule, v1.TaintEffectNoExecute),
+		}
 		if t.Operator != v1.TolerationOpExists {
 			t.Value = one(d, "", "1", "2")
 		} else if d.chance(20) {
@@ -216,7 +284,10 @@ func (d *draw) tolerations(s *v1.PodSpec) {
 		s.Tolerations = append(s.Tolerations, t)
 	}
 	if d.chance(10) {
-		s.Tolerations = append(s.Tolerations, v1.Toleration{Key: v1.TaintNodeUnschedulable, Operator: v1.TolerationOpExists})
+		s.Tolerations = append(s.Tolerations, v1.Toleration{
+			Key:      v1.TaintNodeUnschedulable,
+			Operator: v1.TolerationOpExists,
+		})
 	}
 }
 
@@ -236,13 +307,17 @@ func (d *draw) where(s *v1.PodSpec) {
 	if d.chance(10) {
 		s.Affinity.PodAffinity = &v1.PodAffinity{}
 		for range 1 + d.IntN(4)/3 {
-			s.Affinity.PodAffinity.RequiredDuringSchedulingIgnoredDuringExecution = append(s.Affinity.PodAffinity.RequiredDuringSchedulingIgnoredDuringExecution, d.podTerm())
+			s.Affinity.PodAffinity.RequiredDuringSchedulingIgnoredDuringExecution = append(
+				s.Affinity.PodAffinity.RequiredDuringSchedulingIgnoredDuringExecution, d.podTerm(),
+			)
 		}
 	}
 	if d.chance(12) {
 		s.Affinity.PodAntiAffinity = &v1.PodAntiAffinity{}
 		for range 1 + d.IntN(4)/3 {
-			s.Affinity.PodAntiAffinity.RequiredDuringSchedulingIgnoredDuringExecution = append(s.Affinity.PodAntiAffinity.RequiredDuringSchedulingIgnoredDuringExecution, d.podTerm())
+			s.Affinity.PodAntiAffinity.RequiredDuringSchedulingIgnoredDuringExecution = append(
+				s.Affinity.PodAntiAffinity.RequiredDuringSchedulingIgnoredDuringExecution, d.podTerm(),
+			)
 		}
 	}
 	if *s.Affinity == (v1.Affinity{}) {
@@ -250,9 +325,15 @@ func (d *draw) where(s *v1.PodSpec) {
 	}
 	keys := []string{v1.LabelTopologyZone, v1.LabelHostname}
 	for _, key := range keys[:max(0, d.IntN(10)-7)] { // one of a kind each
-		c := v1.TopologySpreadConstraint{MaxSkew: int32(1 + d.IntN(2)), TopologyKey: key, WhenUnsatisfiable: v1.DoNotSchedule, LabelSelector: d.selector(),
-			NodeAffinityPolicy: some(d, 30, one(d, v1.NodeInclusionPolicyHonor, v1.NodeInclusionPolicyIgnore)), NodeTaintsPolicy: some(d, 30, one(d, v1.NodeInclusionPolicyHonor, v1.NodeInclusionPolicyIgnore)),
-			MinDomains: some(d, 20, int32(1+d.IntN(4)))}
+		c := v1.TopologySpreadConstraint{
+			MaxSkew:            int32(1 + d.IntN(2)),
+			TopologyKey:        key,
+			WhenUnsatisfiable:  v1.DoNotSchedule,
+			LabelSelector:      d.selector(),
+			NodeAffinityPolicy: some(d, 30, one(d, v1.NodeInclusionPolicyHonor, v1.NodeInclusionPolicyIgnore)),
+			NodeTaintsPolicy:   some(d, 30, one(d, v1.NodeInclusionPolicyHonor, v1.NodeInclusionPolicyIgnore)),
+			MinDomains:         some(d, 20, int32(1+d.IntN(4))),
+		}
 		if c.LabelSelector != nil && d.chance(20) {
 			c.MatchLabelKeys = []string{"version", "track"}[:1+d.IntN(2)]
 		}
@@ -262,7 +343,11 @@ func (d *draw) where(s *v1.PodSpec) {
 
 func (d *draw) nodeTerm() (t v1.NodeSelectorTerm) {
 	for range d.IntN(3) {
-		r := v1.NodeSelectorRequirement{Key: one(d, v1.LabelTopologyZone, "disk", "cores"), Operator: one(d, v1.NodeSelectorOpIn, v1.NodeSelectorOpNotIn, v1.NodeSelectorOpExists, v1.NodeSelectorOpDoesNotExist, v1.NodeSelectorOpGt, v1.NodeSelectorOpLt)}
+		r := v1.NodeSelectorRequirement{
+			Key: one(d, v1.LabelTopologyZone, "disk", "cores"),
+			Operator: one(d, v1.NodeSelectorOpIn, v1.NodeSelectorOpNotIn, v1.NodeSelectorOpExists,
+				v1.NodeSelectorOpDoesNotExist, v1.NodeSelectorOpGt, v1.NodeSelectorOpLt),
+		}
 		switch r.Operator {
 		case v1.NodeSelectorOpIn, v1.NodeSelectorOpNotIn:
 			r.Values = one(d, []string{"a"}, []string{"a", "b"}, []string{"ssd"}, []string{"4", "c"})
@@ -272,19 +357,33 @@ func (d *draw) nodeTerm() (t v1.NodeSelectorTerm) {
 		t.MatchExpressions = append(t.MatchExpressions, r)
 	}
 	if d.chance(15) {
-		t.MatchFields = []v1.NodeSelectorRequirement{{Key: "metadata.name", Operator: one(d, v1.NodeSelectorOpIn, v1.NodeSelectorOpNotIn), Values: []string{fmt.Sprint("n", d.IntN(4))}}}
+		t.MatchFields = []v1.NodeSelectorRequirement{
+			{
+				Key:      "metadata.name",
+				Operator: one(d, v1.NodeSelectorOpIn, v1.NodeSelectorOpNotIn),
+				Values:   []string{fmt.Sprint("n", d.IntN(4))},
+			},
+		}
 	}
 	return t
 }
 
 func (d *draw) podTerm() v1.PodAffinityTerm {
-	t := v1.PodAffinityTerm{LabelSelector: d.selector(), TopologyKey: one(d, v1.LabelTopologyZone, v1.LabelHostname, "disk")}
+	t := v1.PodAffinityTerm{
+		LabelSelector: d.selector(),
+		TopologyKey:   one(d, v1.LabelTopologyZone, v1.LabelHostname, "disk"),
+	}
 	if d.chance(20) {
 		t.Namespaces = []string{one(d, namespaces...)}
 	}
 	if d.chance(25) {
-		t.NamespaceSelector = one(d, &metav1.LabelSelector{}, &metav1.LabelSelector{MatchLabels: map[string]string{"team": "red"}},
-			&metav1.LabelSelector{MatchExpressions: []metav1.LabelSelectorRequirement{{Key: "team", Operator: metav1.LabelSelectorOpNotIn, Values: []string{"red"}}}})
+		t.NamespaceSelector = one(d, &metav1.LabelSelector{},
+			&metav1.LabelSelector{MatchLabels: map[string]string{"team": "red"}},
+			&metav1.LabelSelector{
+				MatchExpressions: []metav1.LabelSelectorRequirement{
+					{Key: "team", Operator: metav1.LabelSelectorOpNotIn, Values: []string{"red"}},
+				},
+			})
 	}
 	if t.LabelSelector != nil && d.chance(15) { // keys that the selector does not name
 		t.MatchLabelKeys, t.MismatchLabelKeys = []string{"version"}, []string{"track"}[:d.IntN(2)]
@@ -301,7 +400,11 @@ func (d *draw) selector() *metav1.LabelSelector {
 	case n < 14:
 		return &metav1.LabelSelector{MatchLabels: map[string]string{"app": one(d, "a", "b")}}
 	default:
-		r := metav1.LabelSelectorRequirement{Key: one(d, "app", "tier"), Operator: one(d, metav1.LabelSelectorOpIn, metav1.LabelSelectorOpNotIn, metav1.LabelSelectorOpExists, metav1.LabelSelectorOpDoesNotExist)}
+		r := metav1.LabelSelectorRequirement{
+			Key: one(d, "app", "tier"),
+			Operator: one(d, metav1.LabelSelectorOpIn, metav1.LabelSelectorOpNotIn, metav1.LabelSelectorOpExists,
+				metav1.LabelSelectorOpDoesNotExist),
+		}
 		if r.Operator == metav1.LabelSelectorOpIn || r.Operator == metav1.LabelSelectorOpNotIn {
 			r.Values = one(d, []string{"a"}, []string{"a", "x"}, []string{"y"})
 		}

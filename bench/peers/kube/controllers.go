@@ -44,23 +44,29 @@ func (s *scenario) startControllers(ctx context.Context) {
 	mapper.Add(schema.GroupVersionKind{Group: "apps", Version: "v1", Kind: "Deployment"}, meta.RESTScopeNamespace)
 	budgets := func() runnable {
 		return disruption.NewDisruptionController(ctx, core.Pods(), known.Policy().V1().PodDisruptionBudgets(),
-			core.ReplicationControllers(), apps.ReplicaSets(), apps.Deployments(), apps.StatefulSets(), client, mapper, s.scaleClient(ctx),
+			core.ReplicationControllers(), apps.ReplicaSets(), apps.Deployments(), apps.StatefulSets(), client, mapper,
+			s.scaleClient(ctx),
 			client.Discovery())
 	}
 	var all []runnable
 	switch s.kind {
 	case "Deployment":
 		all = append(all, budgets(),
-			mustGet(deployment.NewDeploymentController(ctx, apps.Deployments(), apps.ReplicaSets(), core.Pods(), patientClient{client})),
+			mustGet(deployment.NewDeploymentController(ctx, apps.Deployments(), apps.ReplicaSets(), core.Pods(),
+				patientClient{client})),
 			replicaset.NewReplicaSetController(ctx, apps.ReplicaSets(), core.Pods(), client, replicaset.BurstReplicas),
-			podautoscaler.NewHorizontalController(ctx, client.CoreV1(), s.scaleClient(ctx), client.AutoscalingV2(), mapper, s,
-				known.Autoscaling().V2().HorizontalPodAutoscalers(), core.Pods(), 15*time.Second, 5*time.Minute, 0.1, 5*time.Minute, 30*time.Second))
+			podautoscaler.NewHorizontalController(ctx, client.CoreV1(), s.scaleClient(ctx), client.AutoscalingV2(),
+				mapper, s,
+				known.Autoscaling().V2().HorizontalPodAutoscalers(), core.Pods(), 15*time.Second, 5*time.Minute, 0.1,
+				5*time.Minute, 30*time.Second))
 	case "StatefulSet":
 		all = append(all, budgets(),
-			statefulset.NewStatefulSetController(ctx, core.Pods(), apps.StatefulSets(), core.PersistentVolumeClaims(), apps.ControllerRevisions(), client))
+			statefulset.NewStatefulSetController(ctx, core.Pods(), apps.StatefulSets(), core.PersistentVolumeClaims(),
+				apps.ControllerRevisions(), client))
 	case "DaemonSet":
 		noBackoff := flowcontrol.NewBackOff(time.Millisecond, time.Millisecond)
-		all = append(all, mustGet(daemon.NewDaemonSetsController(ctx, apps.DaemonSets(), apps.ControllerRevisions(), core.Pods(), core.Nodes(), client, noBackoff)))
+		all = append(all, mustGet(daemon.NewDaemonSetsController(ctx, apps.DaemonSets(), apps.ControllerRevisions(),
+			core.Pods(), core.Nodes(), client, noBackoff)))
 	default:
 		all = append(all, mustGet(job.NewController(ctx, client, core.Pods(), batch.Jobs(), nil, nil)),
 			mustGet(cronjob.NewControllerV2(ctx, batch.Jobs(), batch.CronJobs(), client)))
@@ -85,7 +91,9 @@ func (c patientApps) ReplicaSets(namespace string) appsclient.ReplicaSetInterfac
 	return patientReplicaSets{c.AppsV1Interface.ReplicaSets(namespace)}
 }
 
-func (c patientReplicaSets) Update(ctx context.Context, set *appsv1.ReplicaSet, opts metav1.UpdateOptions) (*appsv1.ReplicaSet, error) {
+func (c patientReplicaSets) Update(
+	ctx context.Context, set *appsv1.ReplicaSet, opts metav1.UpdateOptions,
+) (*appsv1.ReplicaSet, error) {
 	defer time.Sleep(time.Microsecond)
 	return c.ReplicaSetInterface.Update(ctx, set, opts)
 }
@@ -103,8 +111,12 @@ func (s *scenario) scaleClient(ctx context.Context) *scalefake.FakeScaleClient {
 			return true, nil, err
 		}
 		return true, &autoscaling.Scale{
-			ObjectMeta: metav1.ObjectMeta{Namespace: d.Namespace, Name: d.Name}, Spec: autoscaling.ScaleSpec{Replicas: *d.Spec.Replicas},
-			Status: autoscaling.ScaleStatus{Replicas: d.Status.Replicas, Selector: metav1.FormatLabelSelector(d.Spec.Selector)},
+			ObjectMeta: metav1.ObjectMeta{Namespace: d.Namespace, Name: d.Name},
+			Spec:       autoscaling.ScaleSpec{Replicas: *d.Spec.Replicas},
+			Status: autoscaling.ScaleStatus{
+				Replicas: d.Status.Replicas,
+				Selector: metav1.FormatLabelSelector(d.Spec.Selector),
+			},
 		}, nil
 	})
 	return c
@@ -127,7 +139,9 @@ func (s *scenario) podMetrics(metric string, scale int64) (metrics.PodMetricsInf
 	return all, time.Now(), nil
 }
 
-func (s *scenario) GetResourceMetric(_ context.Context, name v1.ResourceName, _ string, _ labels.Selector, _ string) (metrics.PodMetricsInfo, time.Time, error) {
+func (s *scenario) GetResourceMetric(
+	_ context.Context, name v1.ResourceName, _ string, _ labels.Selector, _ string,
+) (metrics.PodMetricsInfo, time.Time, error) {
 	return s.podMetrics(string(name), 1) // the load is in millicores
 }
 
@@ -135,7 +149,9 @@ func (s *scenario) GetRawMetric(name, _ string, _, _ labels.Selector) (metrics.P
 	return s.podMetrics(name, 1000)
 }
 
-func (s *scenario) GetObjectMetric(name, _ string, _ *autoscalingv2.CrossVersionObjectReference, _ labels.Selector) (int64, time.Time, error) {
+func (s *scenario) GetObjectMetric(
+	name, _ string, _ *autoscalingv2.CrossVersionObjectReference, _ labels.Selector,
+) (int64, time.Time, error) {
 	value, ok := s.load[name]
 	if !ok {
 		return 0, time.Time{}, errNoMetric

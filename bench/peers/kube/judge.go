@@ -24,9 +24,10 @@ import (
 
 // verdict is kube-scheduler's decision for one pending pod, considered in isolation.
 type verdict struct {
-	Pod      string              `json:"pod"`
-	Feasible []string            `json:"feasible,omitempty"`
-	Refused  map[string]string   `json:"refused,omitempty"` // the other nodes, each with the plugin that refused it first
+	Pod      string   `json:"pod"`
+	Feasible []string `json:"feasible,omitempty"`
+	// The other nodes, each with the plugin that refused it first.
+	Refused  map[string]string   `json:"refused,omitempty"`
 	Preempts string              `json:"preempts,omitempty"`
 	Victims  map[string][]string `json:"victims,omitempty"` // of each node where it could preempt
 }
@@ -67,11 +68,16 @@ func judge(out io.Writer, seed uint64) error {
 // store modifies a pod as the API server does on creation.
 func store(p *v1.Pod) {
 	defaults.SetObjectDefaults_Pod(p)
-	// Mirrors PrepareForCreate of k8s.io/kubernetes/pkg/registry/core/pod; importing it would pull in the whole API server.
+	// Mirrors PrepareForCreate of k8s.io/kubernetes/pkg/registry/core/pod; importing it would pull in the whole API
+	// server.
 	merge := func(s *metav1.LabelSelector, keys []string, op metav1.LabelSelectorOperator) {
 		for _, k := range keys {
 			if v, has := p.Labels[k]; has && s != nil {
-				s.MatchExpressions = append(s.MatchExpressions, metav1.LabelSelectorRequirement{Key: k, Operator: op, Values: []string{v}})
+				s.MatchExpressions = append(s.MatchExpressions, metav1.LabelSelectorRequirement{
+					Key:      k,
+					Operator: op,
+					Values:   []string{v},
+				})
 			}
 		}
 	}
@@ -131,8 +137,19 @@ func (k *kube) judge(ctx context.Context, p *v1.Pod, objects []runtime.Object) (
 	return v, k.preempt(ctx, f, state, p, may, objects, &v)
 }
 
-func (k *kube) preempt(ctx context.Context, f framework.Framework, state fwk.CycleState, p *v1.Pod, may []fwk.NodeInfo, objects []runtime.Object, v *verdict) error {
-	pl, err := defaultpreemption.New(ctx, &config.DefaultPreemptionArgs{MinCandidateNodesPercentage: 100, MinCandidateNodesAbsolute: 100}, f, features.NewSchedulerFeaturesFromGates(feature.DefaultFeatureGate))
+func (k *kube) preempt(
+	ctx context.Context,
+	f framework.Framework,
+	state fwk.CycleState,
+	p *v1.Pod,
+	may []fwk.NodeInfo,
+	objects []runtime.Object,
+	v *verdict,
+) error {
+	pl, err := defaultpreemption.New(ctx, &config.DefaultPreemptionArgs{
+		MinCandidateNodesPercentage: 100,
+		MinCandidateNodesAbsolute:   100,
+	}, f, features.NewSchedulerFeaturesFromGates(feature.DefaultFeatureGate))
 	if err != nil {
 		return err
 	}

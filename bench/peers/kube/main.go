@@ -1,4 +1,5 @@
-// Kube is the peer of scheduler, service and netpolicy: Kubernetes' own code in this process, without an API server. Its commands:
+// Kube is the peer of scheduler, service and netpolicy: Kubernetes' own code in this process, without an API server.
+// Its commands:
 //
 //	kube place FILE KIND PERCENT DURATION DIR    place pods on 5,000 nodes, in turns, as bench asks
 //	kube proxy FILE SERVICES                     program services as kube-proxy does, in this network namespace
@@ -10,8 +11,8 @@
 //	                                             Kubernetes' validation errors for a mutated policy
 //	kube workloads COUNT SEED                    print COUNT random lives of a workload, and the state at rest after each step
 //
-// What judge prints is frozen in examples/place/testdata, what worlds prints in service/testdata, what policies prints in
-// netpolicy/testdata, and what workloads prints in cluster/workload/testdata; their tests give the commands.
+// What judge prints is frozen in examples/place/testdata, what worlds prints in service/testdata, what policies prints
+// in netpolicy/testdata, and what workloads prints in cluster/workload/testdata; their tests give the commands.
 package main
 
 import (
@@ -39,7 +40,8 @@ func main() {
 	if len(os.Args) == 4 && os.Args[1] == "workloads" {
 		printWorkloads(os.Args[2], os.Args[3])
 	}
-	if ask := map[string]func(io.Writer, uint64) error{"judge": judge, "worlds": worlds, "policies": policies}; len(os.Args) == 4 && ask[os.Args[1]] != nil {
+	ask := map[string]func(io.Writer, uint64) error{"judge": judge, "worlds": worlds, "policies": policies}
+	if len(os.Args) == 4 && ask[os.Args[1]] != nil {
 		if err := each(os.Args[2], os.Args[3], ask[os.Args[1]]); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)

@@ -21,12 +21,13 @@ import (
 
 var ofType = regexp.MustCompile(`into Go struct field \w*\.(\S+) of type`)
 
-var strict = serializer.NewCodecFactory(legacyscheme.Scheme, serializer.EnableStrict).UniversalDecoder(networking.SchemeGroupVersion)
+var strict = serializer.NewCodecFactory(legacyscheme.Scheme,
+	serializer.EnableStrict).UniversalDecoder(networking.SchemeGroupVersion)
 
 func setDefaults(n *networkingv1.NetworkPolicy) { legacyscheme.Scheme.Default(n) }
 
-// validate returns the fields of a new NetworkPolicy that Kubernetes rejects in strict decoding or validation. A value of
-// the wrong type ends it with "!" and that field without list indexes, an unknown type with "!kind".
+// validate returns the fields of a new NetworkPolicy that Kubernetes rejects in strict decoding or validation. A value
+// of the wrong type ends it with "!" and that field without list indexes, an unknown type with "!kind".
 func validate(manifest []byte) []string {
 	found := map[string]bool{}
 	o, _, err := strict.Decode(manifest, nil, nil)
@@ -171,9 +172,29 @@ type object = map[string]any
 
 // values generates invalid and barely valid values for each field.
 func values() map[string][]any {
-	badLabels := []any{object{}, object{"a b": "c"}, object{"a": "b c"}, object{"": "a"}, object{"a/b/c": "", "-": "-"}, object{"Example.com/a": "A"}, object{"a": strings.Repeat("a", 64)}, object{"a": nil}, object{"a": 1}}
-	peers := []any{object{}, []any{}, []any{object{}}, object{"ipBlock": object{"cidr": "10.0.0.0/8"}, "podSelector": object{}}, object{"ports": []any{object{"port": 80}}}}
-	cidrs := []any{"10.0.0.0/8", "0.0.0.0/0", "::/0", "fd00::/8", "FD00::/8", "fd00:0::/16", "10.0.0.1/8", "fd00::1/64", "010.0.0.0/8", "10.0.0.0/08", "::ffff:10.0.0.0/104", "::ffff:10.0.0.0/8", "10.0.0.0", "10.0.0.0/33", " 10.0.0.0/8", "10.0/8", "fe80::%1/64", ""}
+	badLabels := []any{
+		object{},
+		object{"a b": "c"},
+		object{"a": "b c"},
+		object{"": "a"},
+		object{"a/b/c": "", "-": "-"},
+		object{"Example.com/a": "A"},
+		object{"a": strings.Repeat("a", 64)},
+		object{"a": nil},
+		object{"a": 1},
+	}
+	peers := []any{
+		object{},
+		[]any{},
+		[]any{object{}},
+		object{"ipBlock": object{"cidr": "10.0.0.0/8"}, "podSelector": object{}},
+		object{"ports": []any{object{"port": 80}}},
+	}
+	cidrs := []any{
+		"10.0.0.0/8", "0.0.0.0/0", "::/0", "fd00::/8", "FD00::/8", "fd00:0::/16", "10.0.0.1/8", "fd00::1/64",
+		"010.0.0.0/8", "10.0.0.0/08", "::ffff:10.0.0.0/104", "::ffff:10.0.0.0/8", "10.0.0.0", "10.0.0.0/33",
+		" 10.0.0.0/8", "10.0/8", "fe80::%1/64", "",
+	}
 	return map[string][]any{
 		"apiVersion":       {"v1", "networking.k8s.io/v1beta1", "networking.k8s.io/V1", ""},
 		"kind":             {"networkpolicy", "NetworkPolicies", ""},

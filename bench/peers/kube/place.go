@@ -19,8 +19,8 @@ import (
 
 const nodes = 5000
 
-// place measures only kube-scheduler's decisions: queue, snapshot, filters, scores and assuming the pod in the cache. There
-// is no API server and no binding call.
+// place measures only kube-scheduler's decisions: queue, snapshot, filters, scores and assuming the pod in the cache.
+// There is no API server and no binding call.
 func place(ctx context.Context, args []string) (contender.Figures, error) {
 	if len(args) != 4 {
 		return contender.Figures{}, errors.New("want KIND PERCENT DURATION DIR")
@@ -96,10 +96,18 @@ func (k *kube) one(ctx context.Context) (*v1.Pod, error) {
 // node returns the i-th node, with a label that depends on version.
 func node(i, version int) *v1.Node {
 	n := contender.PlaceNodeOf(i)
-	all := v1.ResourceList{v1.ResourceCPU: *resource.NewMilliQuantity(n.CPU, resource.DecimalSI), v1.ResourceMemory: *resource.NewQuantity(n.Memory, resource.BinarySI),
-		v1.ResourcePods: *resource.NewQuantity(110, resource.DecimalSI)}
+	all := v1.ResourceList{
+		v1.ResourceCPU:    *resource.NewMilliQuantity(n.CPU, resource.DecimalSI),
+		v1.ResourceMemory: *resource.NewQuantity(n.Memory, resource.BinarySI),
+		v1.ResourcePods:   *resource.NewQuantity(110, resource.DecimalSI),
+	}
 	node := &v1.Node{ObjectMeta: metav1.ObjectMeta{Name: n.Name, UID: types.UID(n.Name),
-		Labels: map[string]string{v1.LabelHostname: n.Name, v1.LabelTopologyZone: n.Zone, "disk": n.Disk, "version": strconv.Itoa(version)}},
+		Labels: map[string]string{
+			v1.LabelHostname:     n.Name,
+			v1.LabelTopologyZone: n.Zone,
+			"disk":               n.Disk,
+			"version":            strconv.Itoa(version),
+		}},
 		Status: v1.NodeStatus{Capacity: all, Allocatable: all}}
 	if n.Taint {
 		node.Spec.Taints = []v1.Taint{{Key: "dedicated", Value: "x", Effect: v1.TaintEffectNoSchedule}}
@@ -108,23 +116,48 @@ func node(i, version int) *v1.Node {
 }
 
 func pod(p contender.PlacePod) *v1.Pod {
-	all := v1.ResourceList{v1.ResourceCPU: *resource.NewMilliQuantity(p.CPU, resource.DecimalSI), v1.ResourceMemory: *resource.NewQuantity(p.Memory, resource.BinarySI)}
+	all := v1.ResourceList{
+		v1.ResourceCPU:    *resource.NewMilliQuantity(p.CPU, resource.DecimalSI),
+		v1.ResourceMemory: *resource.NewQuantity(p.Memory, resource.BinarySI),
+	}
 	same := &metav1.LabelSelector{MatchLabels: map[string]string{"app": p.App}}
-	pod := &v1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "default", Name: p.Name, UID: types.UID(p.Name), Labels: same.MatchLabels},
-		Spec: v1.PodSpec{SchedulerName: v1.DefaultSchedulerName, Containers: []v1.Container{{Name: "c", Image: "registry.example/pause:1", Resources: v1.ResourceRequirements{Requests: all}}}}}
+	pod := &v1.Pod{
+		ObjectMeta: metav1.ObjectMeta{
+			Namespace: "default",
+			Name:      p.Name,
+			UID:       types.UID(p.Name),
+			Labels:    same.MatchLabels,
+		},
+		Spec: v1.PodSpec{
+			SchedulerName: v1.DefaultSchedulerName,
+			Containers: []v1.Container{
+				{Name: "c", Image: "registry.example/pause:1", Resources: v1.ResourceRequirements{Requests: all}},
+			},
+		},
+	}
 	pod.Spec.Affinity = &v1.Affinity{}
 	if p.Disk != "" {
-		pod.Spec.Affinity.NodeAffinity = &v1.NodeAffinity{RequiredDuringSchedulingIgnoredDuringExecution: &v1.NodeSelector{NodeSelectorTerms: []v1.NodeSelectorTerm{{
-			MatchExpressions: []v1.NodeSelectorRequirement{{Key: "disk", Operator: v1.NodeSelectorOpIn, Values: []string{p.Disk}}}}}}}
+		pod.Spec.Affinity.NodeAffinity = &v1.NodeAffinity{
+			RequiredDuringSchedulingIgnoredDuringExecution: &v1.NodeSelector{NodeSelectorTerms: []v1.NodeSelectorTerm{{
+				MatchExpressions: []v1.NodeSelectorRequirement{
+					{Key: "disk", Operator: v1.NodeSelectorOpIn, Values: []string{p.Disk}},
+				}}}},
+		}
 	}
 	if p.Tolerates {
 		pod.Spec.Tolerations = []v1.Toleration{{Key: "dedicated", Operator: v1.TolerationOpExists}}
 	}
 	if p.Spread {
-		pod.Spec.TopologySpreadConstraints = []v1.TopologySpreadConstraint{{MaxSkew: 5, TopologyKey: v1.LabelTopologyZone, WhenUnsatisfiable: v1.DoNotSchedule, LabelSelector: same}}
+		pod.Spec.TopologySpreadConstraints = []v1.TopologySpreadConstraint{
+			{MaxSkew: 5, TopologyKey: v1.LabelTopologyZone, WhenUnsatisfiable: v1.DoNotSchedule, LabelSelector: same},
+		}
 	}
 	if p.Apart {
-		pod.Spec.Affinity.PodAntiAffinity = &v1.PodAntiAffinity{RequiredDuringSchedulingIgnoredDuringExecution: []v1.PodAffinityTerm{{LabelSelector: same, TopologyKey: v1.LabelHostname}}}
+		pod.Spec.Affinity.PodAntiAffinity = &v1.PodAntiAffinity{
+			RequiredDuringSchedulingIgnoredDuringExecution: []v1.PodAffinityTerm{
+				{LabelSelector: same, TopologyKey: v1.LabelHostname},
+			},
+		}
 	}
 	return pod
 }

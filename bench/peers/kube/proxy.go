@@ -22,9 +22,9 @@ import (
 	proxyutil "k8s.io/kubernetes/pkg/proxy/util"
 )
 
-// proxy is kube-proxy in nftables mode, with its defaults, in the network namespace of this process, where it leaves its
-// table. Its argument is SERVICES. A sync is timed alone: it runs on this goroutine, without the waits between syncs that
-// kube-proxy has, and without an API server.
+// proxy is kube-proxy in nftables mode, with its defaults, in the network namespace of this process, where it leaves
+// its table. Its argument is SERVICES. A sync is timed alone: it runs on this goroutine, without the waits between
+// syncs that kube-proxy has, and without an API server.
 func proxy(ctx context.Context, args []string) (f contender.Figures, err error) {
 	if len(args) != 1 {
 		return f, errors.New("want SERVICES")
@@ -38,7 +38,8 @@ func proxy(ctx context.Context, args []string) (f contender.Figures, err error) 
 	cfg := &config.KubeProxyConfiguration{Mode: "nftables", SyncPeriod: metav1.Duration{Duration: 30 * time.Second},
 		MinSyncPeriod: metav1.Duration{Duration: time.Second}}
 	cfg.NFTables.MasqueradeBit = &bit
-	p, err := nftables.NewProxier(ctx, cfg, v1.IPv4Protocol, proxyutil.NewNoOpLocalDetector(), "node-1", net.ParseIP("127.0.0.1"),
+	p, err := nftables.NewProxier(ctx, cfg, v1.IPv4Protocol, proxyutil.NewNoOpLocalDetector(),
+		"node-1", net.ParseIP("127.0.0.1"),
 		events.NewFakeRecorder(10), nil, false)
 	if err != nil {
 		return f, err
@@ -85,14 +86,29 @@ func timed(f func()) (ms float64) {
 func service(i int) *v1.Service {
 	vip := contender.ServiceVIP(i).String()
 	return &v1.Service{ObjectMeta: metav1.ObjectMeta{Namespace: "default", Name: fmt.Sprint("s", i)},
-		Spec: v1.ServiceSpec{Type: v1.ServiceTypeClusterIP, ClusterIP: vip, ClusterIPs: []string{vip}, IPFamilies: []v1.IPFamily{v1.IPv4Protocol},
-			Ports: []v1.ServicePort{{Protocol: v1.ProtocolTCP, Port: contender.ServicePort, TargetPort: intstr.FromInt32(contender.ServiceTarget)}}}}
+		Spec: v1.ServiceSpec{
+			Type:       v1.ServiceTypeClusterIP,
+			ClusterIP:  vip,
+			ClusterIPs: []string{vip},
+			IPFamilies: []v1.IPFamily{v1.IPv4Protocol},
+			Ports: []v1.ServicePort{
+				{
+					Protocol:   v1.ProtocolTCP,
+					Port:       contender.ServicePort,
+					TargetPort: intstr.FromInt32(contender.ServiceTarget),
+				},
+			},
+		}}
 }
 
 // slice returns a service's endpoints. The address of the second one depends on generation.
 func slice(i, generation int) *discovery.EndpointSlice {
 	name, port, proto, yes, node := "", int32(contender.ServiceTarget), v1.ProtocolTCP, true, "node-2"
-	meta := metav1.ObjectMeta{Namespace: "default", Name: fmt.Sprint("s", i), Labels: map[string]string{discovery.LabelServiceName: fmt.Sprint("s", i)}}
+	meta := metav1.ObjectMeta{
+		Namespace: "default",
+		Name:      fmt.Sprint("s", i),
+		Labels:    map[string]string{discovery.LabelServiceName: fmt.Sprint("s", i)},
+	}
 	s := &discovery.EndpointSlice{ObjectMeta: meta, AddressType: discovery.AddressTypeIPv4,
 		Ports: []discovery.EndpointPort{{Name: &name, Port: &port, Protocol: &proto}}}
 	at := contender.ServiceEndpoint

@@ -38,8 +38,8 @@ func (w *world) storeService(s *v1.Service) *v1.Service {
 	if len(sp.IPFamilies) > 0 {
 		return s
 	}
-	// Mirrors defaultOnReadIPFamilies of k8s.io/kubernetes/pkg/registry/core/service/storage; importing it would pull in the
-	// whole API server.
+	// Mirrors defaultOnReadIPFamilies of k8s.io/kubernetes/pkg/registry/core/service/storage; importing it would pull
+	// in the whole API server.
 	both := []v1.IPFamily{v1.IPv4Protocol, v1.IPv6Protocol}
 	if w.primary == v1.IPv6Protocol {
 		slices.Reverse(both)
@@ -79,7 +79,8 @@ func (w *world) reconcile() error {
 	}
 	topology := topologycache.NewTopologyCache()
 	topology.SetNodes(klog.Background(), nodes)
-	r := endpointslice.NewReconciler(written{world: w}, listers.NewNodeLister(known), w.max, util.NewEndpointSliceTracker(), topology,
+	r := endpointslice.NewReconciler(written{world: w}, listers.NewNodeLister(known), w.max,
+		util.NewEndpointSliceTracker(), topology,
 		&record.FakeRecorder{}, controller, endpointslice.WithPreferSameTrafficDistributionEnabled(true))
 	for _, s := range w.services {
 		if s.Spec.Selector == nil {
@@ -97,7 +98,8 @@ func (w *world) reconcile() error {
 				there = append(there, sl)
 			}
 		}
-		if err := r.Reconcile(klog.Background(), s, pods, there, time.Time{}); err != nil && !strings.Contains(err.Error(), "Not Found") {
+		err := r.Reconcile(klog.Background(), s, pods, there, time.Time{})
+		if err != nil && !strings.Contains(err.Error(), "Not Found") {
 			return err // a pod on an unknown node is skipped until the node appears
 		}
 	}
@@ -115,12 +117,16 @@ type written struct {
 func (c written) DiscoveryV1() discoveryclient.DiscoveryV1Interface            { return c }
 func (c written) EndpointSlices(string) discoveryclient.EndpointSliceInterface { return c }
 
-func (c written) Create(ctx context.Context, s *discovery.EndpointSlice, _ metav1.CreateOptions) (*discovery.EndpointSlice, error) {
+func (c written) Create(
+	ctx context.Context, s *discovery.EndpointSlice, _ metav1.CreateOptions,
+) (*discovery.EndpointSlice, error) {
 	s.Name = fmt.Sprint(s.GenerateName, c.writes)
 	return c.Update(ctx, s, metav1.UpdateOptions{})
 }
 
-func (c written) Update(_ context.Context, s *discovery.EndpointSlice, _ metav1.UpdateOptions) (*discovery.EndpointSlice, error) {
+func (c written) Update(
+	_ context.Context, s *discovery.EndpointSlice, _ metav1.UpdateOptions,
+) (*discovery.EndpointSlice, error) {
 	c.world.writes++
 	c.world.slices[s.Name] = s.DeepCopy()
 	return s, nil
@@ -142,7 +148,8 @@ func (w *world) uses() map[string][]string {
 		}
 		for _, family := range []v1.IPFamily{v1.IPv4Protocol, v1.IPv6Protocol} {
 			services, endpoints := proxies.ServicePortMap{}, proxies.EndpointsMap{}
-			changedServices, changedEndpoints := proxies.NewServiceChangeTracker(family, nil, nil), proxies.NewEndpointsChangeTracker(family, node, nil, nil)
+			changedServices := proxies.NewServiceChangeTracker(family, nil, nil)
+			changedEndpoints := proxies.NewEndpointsChangeTracker(family, node, nil, nil)
 			for _, s := range w.services {
 				changedServices.Update(nil, s)
 			}
@@ -152,15 +159,17 @@ func (w *world) uses() map[string][]string {
 			services.Update(changedServices)
 			endpoints.Update(changedEndpoints)
 			for name, port := range services {
-				all[fmt.Sprintf("%s %s %s %s", node, name.NamespacedName, name.Port, family)] = choice(endpoints[name], port, node, topology)
+				all[fmt.Sprintf("%s %s %s %s", node, name.NamespacedName, name.Port, family)] = choice(endpoints[name],
+					port, node, topology)
 			}
 		}
 	}
 	return all
 }
 
-// choice mirrors how syncProxyRules of k8s.io/kubernetes/pkg/proxy/nftables routes traffic to the cluster IP and, if the
-// service has other addresses, external and internal traffic to those. Each is sent to endpoints, dropped or rejected.
+// choice mirrors how syncProxyRules of k8s.io/kubernetes/pkg/proxy/nftables routes traffic to the cluster IP and, if
+// the service has other addresses, external and internal traffic to those. Each is sent to endpoints, dropped or
+// rejected.
 func choice(all []proxies.Endpoint, port proxies.ServicePort, node string, topology map[string]string) []string {
 	cluster, local, _, anywhere := proxies.CategorizeEndpoints(all, port, node, topology)
 	to := func(onlyLocal bool) string {

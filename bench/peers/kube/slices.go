@@ -25,7 +25,8 @@ import (
 	"k8s.io/klog/v2"
 )
 
-// reconciled is what the endpoint slice controller's reconciler works on, in memory: no API server, informers or work queue.
+// reconciled is what the endpoint slice controller's reconciler works on, in memory: no API server, informers or work
+// queue.
 type reconciled struct {
 	*endpointslice.Reconciler
 	byService map[string]map[string]*discovery.EndpointSlice // by name
@@ -35,7 +36,8 @@ type reconciled struct {
 
 func newReconciled() *reconciled {
 	r := &reconciled{byService: map[string]map[string]*discovery.EndpointSlice{}}
-	r.Reconciler = endpointslice.NewReconciler(sliceClient{of: r}, anyNode{}, 100, endpointsliceutil.NewEndpointSliceTracker(), nil, nil,
+	r.Reconciler = endpointslice.NewReconciler(sliceClient{of: r}, anyNode{}, 100,
+		endpointsliceutil.NewEndpointSliceTracker(), nil, nil,
 		"bench", endpointslice.WithPreferSameTrafficDistributionEnabled(true))
 	return r
 }
@@ -93,10 +95,17 @@ func tracked(_ context.Context, args []string) (f contender.Figures, err error) 
 	return f, err
 }
 
-// endpoints builds a service's legacy Endpoints object as the endpoints controller does, but without truncating it at 1,000.
-func endpoints(s *v1.Service, pods []*v1.Pod) *v1.Endpoints { //nolint:staticcheck // it is deprecated: that is the comparison
-	ports := []v1.EndpointPort{{Port: contender.ServiceTarget, Protocol: v1.ProtocolTCP}} //nolint:staticcheck // as above
-	set := v1.EndpointSubset{Ports: ports}                                                //nolint:staticcheck // as above
+// endpoints builds a service's legacy Endpoints object as the endpoints controller does, but without truncating it at
+// 1,000.
+func endpoints(
+	s *v1.Service, pods []*v1.Pod,
+) *v1.Endpoints { //nolint:staticcheck // it is deprecated: that is the comparison
+	ports := []v1.EndpointPort{
+		{Port: contender.ServiceTarget, Protocol: v1.ProtocolTCP},
+	} //nolint:staticcheck // as above
+	set := v1.EndpointSubset{
+		Ports: ports,
+	} //nolint:staticcheck // as above
 	for _, p := range pods {
 		a := v1.EndpointAddress{IP: p.Status.PodIP, NodeName: &p.Spec.NodeName, //nolint:staticcheck // as above
 			TargetRef: &v1.ObjectReference{Kind: "Pod", Namespace: p.Namespace, Name: p.Name, UID: p.UID}}
@@ -106,12 +115,15 @@ func endpoints(s *v1.Service, pods []*v1.Pod) *v1.Endpoints { //nolint:staticche
 			set.NotReadyAddresses = append(set.NotReadyAddresses, a)
 		}
 	}
-	return &v1.Endpoints{TypeMeta: metav1.TypeMeta{Kind: "Endpoints", APIVersion: "v1"}, //nolint:staticcheck // as above
-		ObjectMeta: metav1.ObjectMeta{Namespace: s.Namespace, Name: s.Name}, Subsets: []v1.EndpointSubset{set}} //nolint:staticcheck // as above
+	return &v1.Endpoints{
+		TypeMeta:   metav1.TypeMeta{Kind: "Endpoints", APIVersion: "v1"}, //nolint:staticcheck // as above
+		ObjectMeta: metav1.ObjectMeta{Namespace: s.Namespace, Name: s.Name},
+		Subsets:    []v1.EndpointSubset{set},
+	} //nolint:staticcheck // as above
 }
 
-// life counts the slices that are written over a random sequence of changes, each reconciled by itself: the mean of some
-// runs, as the reconciler goes through pods in the random order of Go's maps. Its arguments are SEED PODS CHANGES.
+// life counts the slices that are written over a random sequence of changes, each reconciled by itself: the mean of
+// some runs, as the reconciler goes through pods in the random order of Go's maps. Its arguments are SEED PODS CHANGES.
 func life(_ context.Context, args []string) (f contender.Figures, err error) {
 	if len(args) != 3 {
 		return f, errors.New("want SEED PODS CHANGES")
@@ -130,7 +142,8 @@ func life(_ context.Context, args []string) (f contender.Figures, err error) {
 			pods[i] = trackedPod(s.Name, contender.TrackedPod{Number: i, Ready: true})
 		}
 		writes := 0
-		for i, p := range append([]contender.TrackedPod{{Number: 0, Ready: true}}, contender.PodLife(seed, count, changes)...) {
+		for i, p := range append([]contender.TrackedPod{{Number: 0, Ready: true}},
+			contender.PodLife(seed, count, changes)...) {
 			pods[p.Number] = trackedPod(s.Name, p)
 			if p.Gone {
 				delete(pods, p.Number)
@@ -154,9 +167,19 @@ func life(_ context.Context, args []string) (f contender.Figures, err error) {
 func selecting(name string) *v1.Service {
 	return &v1.Service{TypeMeta: metav1.TypeMeta{Kind: "Service", APIVersion: "v1"},
 		ObjectMeta: metav1.ObjectMeta{Namespace: "default", Name: name, UID: types.UID(name)},
-		Spec: v1.ServiceSpec{Selector: map[string]string{"app": name}, ClusterIP: "10.96.0.1", ClusterIPs: []string{"10.96.0.1"},
+		Spec: v1.ServiceSpec{
+			Selector:   map[string]string{"app": name},
+			ClusterIP:  "10.96.0.1",
+			ClusterIPs: []string{"10.96.0.1"},
 			IPFamilies: []v1.IPFamily{v1.IPv4Protocol},
-			Ports:      []v1.ServicePort{{Port: contender.ServicePort, TargetPort: intstr.FromInt32(contender.ServiceTarget), Protocol: v1.ProtocolTCP}}}}
+			Ports: []v1.ServicePort{
+				{
+					Port:       contender.ServicePort,
+					TargetPort: intstr.FromInt32(contender.ServiceTarget),
+					Protocol:   v1.ProtocolTCP,
+				},
+			},
+		}}
 }
 
 func trackedPod(app string, p contender.TrackedPod) *v1.Pod {
@@ -164,10 +187,17 @@ func trackedPod(app string, p contender.TrackedPod) *v1.Pod {
 	if p.Ready {
 		ready = v1.ConditionTrue
 	}
-	pod := &v1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "default", Name: name, UID: types.UID(name), Labels: map[string]string{"app": app}},
+	pod := &v1.Pod{
+		ObjectMeta: metav1.ObjectMeta{
+			Namespace: "default",
+			Name:      name,
+			UID:       types.UID(name),
+			Labels:    map[string]string{"app": app},
+		},
 		Spec: v1.PodSpec{NodeName: contender.TrackedNode(p.Number)},
 		Status: v1.PodStatus{PodIP: ip, PodIPs: []v1.PodIP{{IP: ip}}, Phase: v1.PodRunning,
-			Conditions: []v1.PodCondition{{Type: v1.PodReady, Status: ready}}}}
+			Conditions: []v1.PodCondition{{Type: v1.PodReady, Status: ready}}},
+	}
 	if p.Terminating {
 		pod.DeletionTimestamp = &metav1.Time{Time: time.Unix(1, 0)}
 	}
@@ -196,13 +226,17 @@ type sliceWriter struct {
 	of *reconciled
 }
 
-func (w sliceWriter) Create(_ context.Context, s *discovery.EndpointSlice, _ metav1.CreateOptions) (*discovery.EndpointSlice, error) {
+func (w sliceWriter) Create(
+	_ context.Context, s *discovery.EndpointSlice, _ metav1.CreateOptions,
+) (*discovery.EndpointSlice, error) {
 	w.of.names++
 	s.Name = fmt.Sprint(s.GenerateName, w.of.names)
 	return w.put(s)
 }
 
-func (w sliceWriter) Update(_ context.Context, s *discovery.EndpointSlice, _ metav1.UpdateOptions) (*discovery.EndpointSlice, error) {
+func (w sliceWriter) Update(
+	_ context.Context, s *discovery.EndpointSlice, _ metav1.UpdateOptions,
+) (*discovery.EndpointSlice, error) {
 	return w.put(s)
 }
 
@@ -228,7 +262,9 @@ func (w sliceWriter) Delete(_ context.Context, name string, _ metav1.DeleteOptio
 type anyNode struct{ corelisters.NodeLister }
 
 func (anyNode) Get(name string) (*v1.Node, error) {
-	return &v1.Node{ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{v1.LabelTopologyZone: "zone-1"}}}, nil
+	return &v1.Node{
+		ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{v1.LabelTopologyZone: "zone-1"}},
+	}, nil
 }
 
 func (anyNode) List(labels.Selector) ([]*v1.Node, error) { return nil, nil }

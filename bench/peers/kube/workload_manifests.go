@@ -18,7 +18,12 @@ func (s *scenario) oneOf(values ...any) any { return one(s.draw, values...) }
 
 // applyManifest creates or replaces an object, and records its manifest. A nil value leaves a field to its default.
 func (s *scenario) applyManifest(apiVersion, kind string, metadata, spec object) {
-	data := mustGet(json.Marshal(withoutNulls(object{"apiVersion": apiVersion, "kind": kind, "metadata": metadata, "spec": spec})))
+	data := mustGet(json.Marshal(withoutNulls(object{
+		"apiVersion": apiVersion,
+		"kind":       kind,
+		"metadata":   metadata,
+		"spec":       spec,
+	})))
 	o, gvk, err := scheme.Codecs.UniversalDeserializer().Decode(data, nil, nil)
 	must(err)
 	resource, _ := meta.UnsafeGuessKindToResource(*gvk)
@@ -81,23 +86,30 @@ func (s *scenario) createWorkload() {
 		}
 		rolling := object{"rollingUpdate": object{"maxSurge": surge, "maxUnavailable": unavailable}}
 		s.spec["strategy"] = s.oneOf(nil, rolling, rolling, rolling, rolling, object{"type": "Recreate"})
-		if strategy, _ := s.spec["strategy"].(object); strategy["type"] == "Recreate" { // its deadline does not run while old pods stop
+		if strategy, _ := s.spec["strategy"].(object); strategy["type"] == "Recreate" {
+			// Its deadline does not run while old pods stop.
 			s.spec["progressDeadlineSeconds"] = 100_000
 		}
 	case "StatefulSet":
-		s.spec["replicas"], s.spec["serviceName"], s.spec["podManagementPolicy"] = s.oneOf(nil, 2, 3, 5), workloadName, s.oneOf(nil, "Parallel")
-		s.spec["updateStrategy"], s.spec["ordinals"] = s.oneOf(nil, s.drawPartition(), s.drawPartition(), object{"type": "OnDelete"}), s.oneOf(nil, nil, object{"start": 2})
+		s.spec["replicas"], s.spec["serviceName"], s.spec["podManagementPolicy"] =
+			s.oneOf(nil, 2, 3, 5), workloadName, s.oneOf(nil, "Parallel")
+		s.spec["updateStrategy"], s.spec["ordinals"] = s.oneOf(nil, s.drawPartition(), s.drawPartition(),
+			object{"type": "OnDelete"}), s.oneOf(nil, nil, object{"start": 2})
 		s.spec["persistentVolumeClaimRetentionPolicy"] = s.oneOf(nil, object{"whenScaled": "Delete"})
 		s.spec["volumeClaimTemplates"] = []object{{
 			"metadata": object{"name": "data"},
-			"spec":     object{"accessModes": []string{"ReadWriteOnce"}, "resources": object{"requests": object{"storage": "1Gi"}}},
+			"spec": object{
+				"accessModes": []string{"ReadWriteOnce"},
+				"resources":   object{"requests": object{"storage": "1Gi"}},
+			},
 		}}
 	case "DaemonSet":
 		for i := range 4 {
 			s.changeNode(fmt.Sprint("n", i))
 		}
 		s.podSpec["tolerations"] = s.oneOf(nil, []object{{"key": "special", "operator": "Exists"}})
-		s.spec["updateStrategy"] = s.oneOf(nil, object{"type": "OnDelete"}, object{"rollingUpdate": object{"maxUnavailable": s.oneOf(2, "30%")}},
+		s.spec["updateStrategy"] = s.oneOf(nil, object{"type": "OnDelete"},
+			object{"rollingUpdate": object{"maxUnavailable": s.oneOf(2, "30%")}},
 			object{"rollingUpdate": object{"maxUnavailable": 0, "maxSurge": s.oneOf(1, 2, "30%")}})
 	default:
 		s.createJob()
@@ -105,14 +117,21 @@ func (s *scenario) createWorkload() {
 	}
 	s.spec["selector"], s.spec["minReadySeconds"] = object{"matchLabels": workloadLabels}, s.oneOf(nil, nil, 40)
 	s.applyWorkload()
-	if s.kind != "DaemonSet" && s.spec["revisionHistoryLimit"] == nil { // a budget fails on a stopping pod whose ReplicaSet is gone
-		budget := object{"selector": s.spec["selector"], one(s.draw, "minAvailable", "maxUnavailable"): s.oneOf(0, 1, 2, "1%", "34%", "50%", "100%")}
+	if s.kind != "DaemonSet" && s.spec["revisionHistoryLimit"] == nil {
+		// A budget fails on a stopping pod whose ReplicaSet is gone.
+		budget := object{
+			"selector": s.spec["selector"],
+			one(s.draw, "minAvailable", "maxUnavailable"): s.oneOf(0, 1, 2, "1%", "34%", "50%", "100%"),
+		}
 		s.applyManifest("policy/v1", "PodDisruptionBudget", object{"name": workloadName}, budget)
 	}
 }
 
 func (s *scenario) drawPartition() object {
-	return object{"type": "RollingUpdate", "rollingUpdate": object{"partition": s.oneOf(nil, 0, 1, 2, 9), "maxUnavailable": s.oneOf(nil, 2, "50%")}}
+	return object{
+		"type":          "RollingUpdate",
+		"rollingUpdate": object{"partition": s.oneOf(nil, 0, 1, 2, 9), "maxUnavailable": s.oneOf(nil, 2, "50%")},
+	}
 }
 
 func (s *scenario) createJob() {
@@ -120,12 +139,17 @@ func (s *scenario) createJob() {
 	s.spec["backoffLimit"], s.spec["activeDeadlineSeconds"] = s.oneOf(nil, 0, 1, 3), s.oneOf(nil, nil, nil, 100, 400)
 	if s.kind == "CronJob" { // with uneven intervals, Kubernetes can overlook the last missed time
 		s.spec = object{
-			"jobTemplate": object{"spec": s.spec}, "schedule": s.oneOf("* * * * *", "*/2 * * * *", "1-59/3 * * * *", "*/5 * * * *"),
-			"timeZone": s.oneOf(nil, "Asia/Kathmandu"), "concurrencyPolicy": s.oneOf(nil, "Forbid", "Forbid", "Replace"),
-			"startingDeadlineSeconds": s.oneOf(nil, 20, 80), "successfulJobsHistoryLimit": s.oneOf(nil, 0, 1), "failedJobsHistoryLimit": s.oneOf(nil, 0, 2),
+			"jobTemplate":                object{"spec": s.spec},
+			"schedule":                   s.oneOf("* * * * *", "*/2 * * * *", "1-59/3 * * * *", "*/5 * * * *"),
+			"timeZone":                   s.oneOf(nil, "Asia/Kathmandu"),
+			"concurrencyPolicy":          s.oneOf(nil, "Forbid", "Forbid", "Replace"),
+			"startingDeadlineSeconds":    s.oneOf(nil, 20, 80),
+			"successfulJobsHistoryLimit": s.oneOf(nil, 0, 1),
+			"failedJobsHistoryLimit":     s.oneOf(nil, 0, 2),
 		}
 	} else {
-		s.spec["completions"], s.spec["parallelism"] = s.oneOf(nil, nil, 0, 1, 4, 8, 8, 12, 12), s.oneOf(nil, 0, 2, 3, 5)
+		s.spec["completions"], s.spec["parallelism"] =
+			s.oneOf(nil, nil, 0, 1, 4, 8, 8, 12, 12), s.oneOf(nil, 0, 2, 3, 5)
 		s.spec["suspend"] = s.oneOf(nil, nil, nil, true)
 		if s.spec["completions"] != nil {
 			s.spec["completionMode"] = s.oneOf(nil, "Indexed")
@@ -138,7 +162,8 @@ func (s *scenario) changeWorkload() {
 	toggle := func(name string) { s.spec[name] = s.spec[name] != true }
 	strategy, _ := s.spec["updateStrategy"].(object)
 	switch n := s.IntN(100); {
-	case s.kind == "Job" && n < 50 && s.spec["completions"] != nil && s.spec["completionMode"] == nil: // which index goes is a matter of chance
+	case s.kind == "Job" && n < 50 && s.spec["completions"] != nil && s.spec["completionMode"] == nil:
+		// Which index goes is a matter of chance.
 		s.spec["parallelism"] = s.IntN(5)
 	case s.kind == "Job" && n < 50 && s.spec["parallelism"] == 0:
 		s.spec["parallelism"] = 3
@@ -149,10 +174,12 @@ func (s *scenario) changeWorkload() {
 	case s.autoscaled: // the manifest would reset the replicas
 		return
 	case s.kind == "Deployment" && s.spec["revisionHistoryLimit"] != nil && n < 60:
-		// Kubernetes trims the history only at the end of a rollout or in a pause, and then may leave no template to scale up.
+		// Kubernetes trims the history only at the end of a rollout or in a pause, and then may leave no template to
+		// scale up.
 		s.versions++
 		s.setImage(1 + s.versions)
-	case s.kind == "Deployment" && s.spec["revisionHistoryLimit"] == nil && s.mayPause() && (n < 15 || s.spec["paused"] == true && n < 50):
+	case s.kind == "Deployment" && s.spec["revisionHistoryLimit"] == nil && s.mayPause() &&
+		(n < 15 || s.spec["paused"] == true && n < 50):
 		toggle("paused")
 	case s.kind == "StatefulSet" && n < 25 && strategy["type"] == "RollingUpdate":
 		s.spec["updateStrategy"] = s.drawPartition()
@@ -173,8 +200,8 @@ func (s *scenario) changeWorkload() {
 	s.applyWorkload()
 }
 
-// surgesBesideUnavailableNode reports whether one node has two pods while another's only pod is not available. After a new
-// template, which of them gets the surge is a race in Kubernetes.
+// surgesBesideUnavailableNode reports whether one node has two pods while another's only pod is not available. After a
+// new template, which of them gets the surge is a race in Kubernetes.
 func (s *scenario) surgesBesideUnavailableNode() bool {
 	byNode := map[string][]string{}
 	for _, p := range s.listPods() {
@@ -184,7 +211,8 @@ func (s *scenario) surgesBesideUnavailableNode() bool {
 	}
 	var surges, unavailable bool
 	for _, pods := range byNode {
-		surges, unavailable = surges || len(pods) > 1, unavailable || len(pods) == 1 && !strings.HasSuffix(pods[0], "available")
+		surges = surges || len(pods) > 1
+		unavailable = unavailable || len(pods) == 1 && !strings.HasSuffix(pods[0], "available")
 	}
 	return surges && unavailable
 }
@@ -192,7 +220,9 @@ func (s *scenario) surgesBesideUnavailableNode() bool {
 // mayPause is false while Recreate waits for pods to stop. Kubernetes would then start the old template again.
 func (s *scenario) mayPause() bool {
 	strategy, _ := s.spec["strategy"].(object)
-	return strategy["type"] != "Recreate" || !slices.ContainsFunc(s.listPods(), func(p v1.Pod) bool { return p.DeletionTimestamp != nil })
+	return strategy["type"] != "Recreate" || !slices.ContainsFunc(s.listPods(), func(p v1.Pod) bool {
+		return p.DeletionTimestamp != nil
+	})
 }
 
 func (s *scenario) changeNode(name string) {
@@ -203,12 +233,15 @@ func (s *scenario) changeNode(name string) {
 		return
 	}
 	taint := func(key string, effect v1.TaintEffect) any { return []object{{"key": key, "effect": effect}} }
-	taints := s.oneOf(nil, nil, nil, nil, taint("special", v1.TaintEffectNoSchedule), taint("special", v1.TaintEffectNoExecute),
+	taints := s.oneOf(nil, nil, nil, nil, taint("special", v1.TaintEffectNoSchedule),
+		taint("special", v1.TaintEffectNoExecute),
 		taint("special", v1.TaintEffectPreferNoSchedule), taint(v1.TaintNodeUnschedulable, v1.TaintEffectNoSchedule))
-	s.applyManifest("v1", "Node", object{"name": name, "labels": object{"disk": s.oneOf("ssd", "ssd", "ssd", "hdd")}}, object{"taints": taints})
+	s.applyManifest("v1", "Node", object{"name": name, "labels": object{"disk": s.oneOf("ssd", "ssd", "ssd", "hdd")}},
+		object{"taints": taints})
 }
 
-// createAutoscaler always gives a behavior. Without one, Kubernetes uses older rules than the defaults that it documents.
+// createAutoscaler always gives a behavior. Without one, Kubernetes uses older rules than the defaults that it
+// documents.
 func (s *scenario) createAutoscaler() {
 	target := func(kind, field string, value any) object { return object{"type": kind, field: value} }
 	all := []object{
@@ -223,13 +256,15 @@ func (s *scenario) createAutoscaler() {
 	if slices.ContainsFunc(metrics, func(m object) bool { return m["type"] == "External" }) {
 		fewest = s.oneOf(nil, 0, 0)
 	}
-	// Both directions have the same longest period. Otherwise Kubernetes forgets changes that the longer one still needs.
+	// Both directions have the same longest period. Otherwise Kubernetes forgets changes that the longer one still
+	// needs.
 	longest := one(s.draw, 15, 60, 100)
 	policy := func(kind string, value, period int) object {
 		return object{"type": kind, "value": value, "periodSeconds": period}
 	}
 	rules := func() object {
-		policies := s.oneOf([]object{policy("Pods", 1, longest)}, []object{policy("Percent", 50, longest), policy("Pods", 2, 15)},
+		policies := s.oneOf([]object{policy("Pods", 1, longest)},
+			[]object{policy("Percent", 50, longest), policy("Pods", 2, 15)},
 			[]object{policy("Percent", 50, 15), policy("Pods", 2, longest)})
 		if longest == 15 {
 			policies = s.oneOf(nil, policies)
@@ -241,8 +276,11 @@ func (s *scenario) createAutoscaler() {
 		}
 	}
 	s.applyManifest("autoscaling/v2", "HorizontalPodAutoscaler", object{"name": workloadName}, object{
-		"scaleTargetRef": object{"apiVersion": "apps/v1", "kind": s.kind, "name": workloadName}, "minReplicas": fewest, "maxReplicas": s.oneOf(4, 12),
-		"metrics": metrics, "behavior": object{"scaleUp": rules(), "scaleDown": rules()},
+		"scaleTargetRef": object{"apiVersion": "apps/v1", "kind": s.kind, "name": workloadName},
+		"minReplicas":    fewest,
+		"maxReplicas":    s.oneOf(4, 12),
+		"metrics":        metrics,
+		"behavior":       object{"scaleUp": rules(), "scaleDown": rules()},
 	})
 }
 

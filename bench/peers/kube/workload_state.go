@@ -19,7 +19,8 @@ import (
 
 func isReady(p *v1.Pod) bool { return podutil.IsPodReady(p) }
 
-// nodeOf returns the node that a DaemonSet's pod is for. All others share one, so that none is deleted for its neighbours.
+// nodeOf returns the node that a DaemonSet's pod is for. All others share one, so that none is deleted for its
+// neighbours.
 func nodeOf(p *v1.Pod) string {
 	node, _ := daemonutil.GetTargetNodeName(p)
 	return cmp.Or(node, "n0")
@@ -67,7 +68,8 @@ func (s *scenario) observeState() {
 	switch s.kind {
 	case "Deployment":
 		d := mustGet(client.AppsV1().Deployments(metav1.NamespaceDefault).Get(s.ctx, workloadName, get))
-		note(counts, *d.Spec.Replicas, d.Status.Replicas, d.Status.UpdatedReplicas, d.Status.ReadyReplicas, d.Status.AvailableReplicas)
+		note(counts, *d.Spec.Replicas, d.Status.Replicas, d.Status.UpdatedReplicas, d.Status.ReadyReplicas,
+			d.Status.AvailableReplicas)
 		state := describeRollout(d)
 		note("%s", state)
 		sets := mustGet(client.AppsV1().ReplicaSets("").List(s.ctx, metav1.ListOptions{})).Items
@@ -77,22 +79,27 @@ func (s *scenario) observeState() {
 		slices.SortFunc(sets, func(a, b apps.ReplicaSet) int { return revision(a) - revision(b) })
 		for _, r := range sets {
 			// With Recreate, a template gets its revision only when the old pods are gone.
-			if d.Spec.Strategy.RollingUpdate != nil && (*r.Spec.Replicas > 0 || state == "Complete" && !slices.Contains(slices.Collect(maps.Values(stopping)), true)) {
+			if d.Spec.Strategy.RollingUpdate != nil && (*r.Spec.Replicas > 0 ||
+				state == "Complete" && !slices.Contains(slices.Collect(maps.Values(stopping)), true)) {
 				note("revision %d: %d of %s", revision(r), *r.Spec.Replicas, r.Spec.Template.Spec.Containers[0].Image)
 			}
 		}
 	case "StatefulSet":
 		set := mustGet(client.AppsV1().StatefulSets(metav1.NamespaceDefault).Get(s.ctx, workloadName, get))
-		note("replicas %d, ready %d, available %d", *set.Spec.Replicas, set.Status.ReadyReplicas, set.Status.AvailableReplicas)
+		note("replicas %d, ready %d, available %d",
+			*set.Spec.Replicas, set.Status.ReadyReplicas, set.Status.AvailableReplicas)
 		for _, c := range mustGet(client.CoreV1().PersistentVolumeClaims("").List(s.ctx, metav1.ListOptions{})).Items {
 			// Kubernetes deletes a claim only with its pod, and keeps one whose pod was missing at the time.
 			_, hasPod := stopping[strings.TrimPrefix(c.Name, "data-")]
-			if hasPod || set.Spec.PersistentVolumeClaimRetentionPolicy.WhenScaled == apps.RetainPersistentVolumeClaimRetentionPolicyType {
+			if hasPod ||
+				set.Spec.PersistentVolumeClaimRetentionPolicy.WhenScaled ==
+					apps.RetainPersistentVolumeClaimRetentionPolicyType {
 				note("claim %s", c.Name)
 			}
 		}
 	case "DaemonSet":
-		note("replicas %d", mustGet(client.AppsV1().DaemonSets(metav1.NamespaceDefault).Get(s.ctx, workloadName, get)).Status.DesiredNumberScheduled)
+		note("replicas %d", mustGet(client.AppsV1().DaemonSets(metav1.NamespaceDefault).Get(s.ctx, workloadName,
+			get)).Status.DesiredNumberScheduled)
 	}
 	for _, j := range mustGet(client.BatchV1().Jobs("").List(s.ctx, metav1.ListOptions{})).Items {
 		note("job %s: %s", j.Name, describeJob(&j))
@@ -115,8 +122,8 @@ func describeRollout(d *apps.Deployment) string {
 	return "Progressing"
 }
 
-// overlooksRollout reports whether a Deployment with a short deadline still reports the success of an earlier template. That
-// happens when all old pods go at once, and then the deadline never runs.
+// overlooksRollout reports whether a Deployment with a short deadline still reports the success of an earlier template.
+// That happens when all old pods go at once, and then the deadline never runs.
 func (s *scenario) overlooksRollout() bool {
 	if s.spec["progressDeadlineSeconds"] != 100 {
 		return false
@@ -125,15 +132,17 @@ func (s *scenario) overlooksRollout() bool {
 	d := mustGet(client.Deployments(metav1.NamespaceDefault).Get(s.ctx, workloadName, metav1.GetOptions{}))
 	progress := deploymentutil.GetDeploymentCondition(d.Status, apps.DeploymentProgressing)
 	return progress != nil && progress.Reason == deploymentutil.NewRSAvailableReason &&
-		slices.ContainsFunc(mustGet(client.ReplicaSets("").List(s.ctx, metav1.ListOptions{})).Items, func(r apps.ReplicaSet) bool {
-			return *r.Spec.Replicas > 0 && !strings.Contains(progress.Message, r.Name)
-		})
+		slices.ContainsFunc(mustGet(client.ReplicaSets("").List(s.ctx, metav1.ListOptions{})).Items,
+			func(r apps.ReplicaSet) bool {
+				return *r.Spec.Replicas > 0 && !strings.Contains(progress.Message, r.Name)
+			})
 }
 
-// settlesEarly reports whether a StatefulSet has just taken a template as rolled out while it has too many pods. Kubernetes then
-// also counts those that it is about to remove.
+// settlesEarly reports whether a StatefulSet has just taken a template as rolled out while it has too many pods.
+// Kubernetes then also counts those that it is about to remove.
 func (s *scenario) settlesEarly() bool {
-	set, err := s.api.client.AppsV1().StatefulSets(metav1.NamespaceDefault).Get(s.ctx, workloadName, metav1.GetOptions{})
+	set, err := s.api.client.AppsV1().StatefulSets(metav1.NamespaceDefault).Get(s.ctx, workloadName,
+		metav1.GetOptions{})
 	if err != nil {
 		return false
 	}
@@ -144,7 +153,9 @@ func (s *scenario) settlesEarly() bool {
 
 func describeJob(j *batch.Job) string {
 	holds := func(t batch.JobConditionType) bool {
-		return slices.ContainsFunc(j.Status.Conditions, func(c batch.JobCondition) bool { return c.Type == t && c.Status == v1.ConditionTrue })
+		return slices.ContainsFunc(j.Status.Conditions, func(c batch.JobCondition) bool {
+			return c.Type == t && c.Status == v1.ConditionTrue
+		})
 	}
 	state := "Progressing"
 	switch {

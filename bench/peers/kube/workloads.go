@@ -27,8 +27,9 @@ import (
 	"k8s.io/kubernetes/pkg/controller/daemon"
 )
 
-// Steps are 30 s apart, and each is observed after 5 s, when the controllers have come to rest. The durations in the manifests
-// are 10 s above a multiple of 30, and minutes begin 18 s after a step, so no timer runs out near a step or an observation.
+// Steps are 30 s apart, and each is observed after 5 s, when the controllers have come to rest. The durations in the
+// manifests are 10 s above a multiple of 30, and minutes begin 18 s after a step, so no timer runs out near a step or
+// an observation.
 const (
 	stepPeriod   = 30 * time.Second
 	settlingTime = 5 * time.Second
@@ -72,11 +73,14 @@ func printWorkloads(count, seed string) {
 	debug.SetGCPercent(800)
 	utilruntime.ErrorHandlers = nil // they sleep
 	watch.DefaultChanSize = 10_000
-	for _, kind := range []string{"DaemonSet", "HPA", "Job", "ReplicaSet", "StatefulSet"} { // they need versions on deletions
+	for _, kind := range []string{"DaemonSet", "HPA", "Job", "ReplicaSet", "StatefulSet"} {
+		// They need versions on deletions.
 		must(feature.DefaultMutableFeatureGate.SetFromMap(map[string]bool{"StaleControllerConsistency" + kind: false}))
 	}
 	os.Args = os.Args[:1]
-	testing.Main(func(string, string) (bool, error) { return true, nil }, []testing.InternalTest{{Name: "workloads", F: func(t *testing.T) {
+	testing.Main(func(string, string) (bool, error) {
+		return true, nil
+	}, []testing.InternalTest{{Name: "workloads", F: func(t *testing.T) {
 		synctest.Test(t, func(*testing.T) {
 			for seed := from; seed < from+uint64(n); seed++ {
 				must(json.NewEncoder(os.Stdout).Encode(map[string]any{"seed": seed, "steps": playScenario(seed)}))
@@ -89,8 +93,16 @@ func printWorkloads(count, seed string) {
 func playScenario(seed uint64) (steps []*workloadStep) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	kinds := []string{"Deployment", "Deployment", "Deployment", "StatefulSet", "StatefulSet", "DaemonSet", "Job", "CronJob"}
-	s := &scenario{draw: &draw{Rand: rand.New(rand.NewPCG(seed, 4))}, ctx: ctx, api: newAPIServer(), kind: kinds[seed%8], autoscaled: seed%8 == 0}
+	kinds := []string{
+		"Deployment", "Deployment", "Deployment", "StatefulSet", "StatefulSet", "DaemonSet", "Job", "CronJob",
+	}
+	s := &scenario{
+		draw:       &draw{Rand: rand.New(rand.NewPCG(seed, 4))},
+		ctx:        ctx,
+		api:        newAPIServer(),
+		kind:       kinds[seed%8],
+		autoscaled: seed%8 == 0,
+	}
 	s.exported = s.chance(30)
 	s.startControllers(ctx)
 	at := time.Now().Truncate(time.Minute).Add(time.Minute + firstStep)
@@ -112,7 +124,8 @@ func playScenario(seed uint64) (steps []*workloadStep) {
 		play(at.Add(7*time.Second), s.createAutoscaler)
 	}
 	for len(steps) < 30 && !intended {
-		if s.kind == "DaemonSet" && s.spec["minReadySeconds"] != nil { // shows which nodes it has chosen at random meanwhile
+		if s.kind == "DaemonSet" && s.spec["minReadySeconds"] != nil {
+			// Shows which nodes it has chosen at random meanwhile.
 			play(at.Add(15*time.Second), func() {})
 		} else if s.chance(10) {
 			at = at.Add(one[time.Duration](s.draw, 1, 3, 10) * stepPeriod)
@@ -123,8 +136,8 @@ func playScenario(seed uint64) (steps []*workloadStep) {
 	return steps
 }
 
-// passTime ends with what a cluster does in the background: it collects garbage, and has controllers look again that do not
-// watch all they depend on.
+// passTime ends with what a cluster does in the background: it collects garbage, and has controllers look again that do
+// not watch all they depend on.
 func (s *scenario) passTime(d time.Duration) {
 	if d >= 3*time.Second {
 		time.Sleep(d - 3*time.Second)
@@ -147,8 +160,8 @@ func (s *scenario) resyncObject(r schema.GroupVersionResource) {
 	}
 }
 
-// updatesAroundUnwantedNode reports whether a DaemonSet rolls while a node that is not to have a pod has one. Kubernetes counts
-// such a node against maxUnavailable, so one that is down holds up all others.
+// updatesAroundUnwantedNode reports whether a DaemonSet rolls while a node that is not to have a pod has one.
+// Kubernetes counts such a node against maxUnavailable, so one that is down holds up all others.
 func (s *scenario) updatesAroundUnwantedNode() bool {
 	set, err := s.api.client.AppsV1().DaemonSets(metav1.NamespaceDefault).Get(s.ctx, workloadName, metav1.GetOptions{})
 	if err != nil || set.Spec.UpdateStrategy.Type == apps.OnDeleteDaemonSetStrategyType {
@@ -180,11 +193,15 @@ func (s *scenario) actAtRandom() {
 
 // changePods acts as scheduler and kubelet on some pods.
 func (s *scenario) changePods() {
-	events := []string{"ready", "ready", "ready", "ready", "ready", "stop", "stop", "stop", "stop", "start", "unready", "fail", "delete"}
+	events := []string{
+		"ready", "ready", "ready", "ready", "ready", "stop", "stop", "stop", "stop", "start", "unready", "fail",
+		"delete",
+	}
 	if s.spec["progressDeadlineSeconds"] == 100 { // whether a replaced pod counts as progress is a race in Kubernetes
 		events = events[:len(events)-2]
 	}
-	if s.autoscaled { // whether such a pod's cpu counts depends on its age, and which pods are left is a matter of chance
+	if s.autoscaled {
+		// Whether such a pod's cpu counts depends on its age, and which pods are left is a matter of chance.
 		events = slices.DeleteFunc(events, func(e string) bool { return e == "unready" })
 	}
 	if s.kind == "Job" || s.kind == "CronJob" { // Kubernetes counts a deleted pod as failed
@@ -197,7 +214,12 @@ func (s *scenario) changePods() {
 	slices.SortStableFunc(pods, func(a, b v1.Pod) int { return strings.Compare(s.describePod(&a), s.describePod(&b)) })
 	for try := 0; try < 10 && len(s.step.To) == 0; try++ {
 		s.step.Event = one(s.draw, events...)
-		share := map[string]int{"ready": one(s.draw, 50, 100), "stop": one(s.draw, 50, 100), "start": 60, "succeed": 50}[s.step.Event]
+		share := map[string]int{
+			"ready":   one(s.draw, 50, 100),
+			"stop":    one(s.draw, 50, 100),
+			"start":   60,
+			"succeed": 50,
+		}[s.step.Event]
 		for _, p := range pods {
 			now, err := s.api.client.CoreV1().Pods(p.Namespace).Get(s.ctx, p.Name, metav1.GetOptions{})
 			if err == nil && canHappen(s.step.Event, now) && s.chance(max(share, 25)) {
@@ -254,7 +276,8 @@ func (s *scenario) makeHappen(event string, p *v1.Pod) {
 	}
 	p.Status.Conditions = []v1.PodCondition{ready}
 	p.ResourceVersion = s.api.nextSerial()
-	must(s.api.ObjectTracker.Update(v1.SchemeGroupVersion.WithResource("pods"), p, p.Namespace)) // spec and status at once
+	// spec and status at once.
+	must(s.api.ObjectTracker.Update(v1.SchemeGroupVersion.WithResource("pods"), p, p.Namespace))
 }
 
 // collectGarbage removes the pods that have ended, except for a Job's, and whatever has lost its owner or its node.
@@ -278,7 +301,8 @@ func (s *scenario) collectGarbage() {
 		}
 	}
 	for _, c := range mustGet(core.PersistentVolumeClaims("").List(s.ctx, metav1.ListOptions{})).Items {
-		if len(c.OwnerReferences) > 0 && c.OwnerReferences[0].Kind == "Pod" && !exists[string(c.OwnerReferences[0].UID)] {
+		if len(c.OwnerReferences) > 0 && c.OwnerReferences[0].Kind == "Pod" &&
+			!exists[string(c.OwnerReferences[0].UID)] {
 			must(core.PersistentVolumeClaims(c.Namespace).Delete(s.ctx, c.Name, metav1.DeleteOptions{}))
 		}
 	}

@@ -87,8 +87,14 @@ type world struct {
 }
 
 func newWorld(seed uint64) *world {
-	w := &world{draw: &draw{Rand: rand.New(rand.NewPCG(seed, 1))}, primary: v1.IPv4Protocol, services: map[string]*v1.Service{},
-		pods: map[string]*v1.Pod{}, nodes: map[string]*v1.Node{}, slices: map[string]*discovery.EndpointSlice{}}
+	w := &world{
+		draw:     &draw{Rand: rand.New(rand.NewPCG(seed, 1))},
+		primary:  v1.IPv4Protocol,
+		services: map[string]*v1.Service{},
+		pods:     map[string]*v1.Pod{},
+		nodes:    map[string]*v1.Node{},
+		slices:   map[string]*discovery.EndpointSlice{},
+	}
 	w.max = one[int32](w.draw, 1, 2, 3, 4, 100)
 	if w.chance(15) {
 		w.primary = v1.IPv6Protocol
@@ -137,7 +143,10 @@ func (w *world) change(first bool) (s step) {
 }
 
 func (w *world) setNode(i int) *v1.Node {
-	n := &v1.Node{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Node"}, ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprint("n", i)}}
+	n := &v1.Node{
+		TypeMeta:   metav1.TypeMeta{APIVersion: "v1", Kind: "Node"},
+		ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprint("n", i)},
+	}
 	if w.chance(80) {
 		n.Labels = map[string]string{v1.LabelTopologyZone: one(w.draw, "a", "b")}
 	}
@@ -147,12 +156,26 @@ func (w *world) setNode(i int) *v1.Node {
 
 // handmade generates a manually managed slice.
 func (w *world) handmade() *discovery.EndpointSlice {
-	s := &discovery.EndpointSlice{TypeMeta: metav1.TypeMeta{APIVersion: "discovery.k8s.io/v1", Kind: "EndpointSlice"},
-		ObjectMeta:  metav1.ObjectMeta{Namespace: "shop", Name: "by-hand", Labels: map[string]string{discovery.LabelServiceName: "s0"}},
-		AddressType: discovery.AddressTypeIPv4, Ports: []discovery.EndpointPort{{Name: new("http"), Protocol: new(v1.ProtocolTCP), Port: new(int32(99))}}}
+	s := &discovery.EndpointSlice{
+		TypeMeta: metav1.TypeMeta{APIVersion: "discovery.k8s.io/v1", Kind: "EndpointSlice"},
+		ObjectMeta: metav1.ObjectMeta{
+			Namespace: "shop",
+			Name:      "by-hand",
+			Labels:    map[string]string{discovery.LabelServiceName: "s0"},
+		},
+		AddressType: discovery.AddressTypeIPv4,
+		Ports:       []discovery.EndpointPort{{Name: new("http"), Protocol: new(v1.ProtocolTCP), Port: new(int32(99))}},
+	}
 	for i := range 1 + w.IntN(3) {
-		e := discovery.Endpoint{Addresses: []string{fmt.Sprint("192.0.2.", i+1)}, NodeName: some(w.draw, 60, one(w.draw, "n0", "n1"))}
-		e.Conditions = discovery.EndpointConditions{Ready: some(w.draw, 50, w.chance(60)), Serving: some(w.draw, 50, w.chance(60)), Terminating: some(w.draw, 50, w.chance(50))}
+		e := discovery.Endpoint{
+			Addresses: []string{fmt.Sprint("192.0.2.", i+1)},
+			NodeName:  some(w.draw, 60, one(w.draw, "n0", "n1")),
+		}
+		e.Conditions = discovery.EndpointConditions{
+			Ready:       some(w.draw, 50, w.chance(60)),
+			Serving:     some(w.draw, 50, w.chance(60)),
+			Terminating: some(w.draw, 50, w.chance(50)),
+		}
 		if w.chance(70) {
 			e.Hints = &discovery.EndpointHints{ForZones: []discovery.ForZone{{Name: "a"}, {Name: "b"}}[w.IntN(3):]}
 			if w.chance(50) {
@@ -168,19 +191,30 @@ func (w *world) handmade() *discovery.EndpointSlice {
 // setService creates service i or changes its mutable fields, and returns it without defaults applied.
 func (w *world) setService(i int) *v1.Service {
 	name := fmt.Sprint("s", i)
-	s := &v1.Service{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Service"}, ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: name, UID: types.UID(name)}}
+	s := &v1.Service{
+		TypeMeta:   metav1.TypeMeta{APIVersion: "v1", Kind: "Service"},
+		ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: name, UID: types.UID(name)},
+	}
 	old := w.services["shop/"+name]
 	if old == nil {
 		w.reach(&s.Spec, i)
 	} else {
 		o := old.DeepCopy().Spec
-		s.Spec = v1.ServiceSpec{Type: o.Type, ClusterIP: o.ClusterIP, ClusterIPs: o.ClusterIPs, IPFamilies: o.IPFamilies, IPFamilyPolicy: o.IPFamilyPolicy, ExternalIPs: o.ExternalIPs}
+		s.Spec = v1.ServiceSpec{
+			Type:           o.Type,
+			ClusterIP:      o.ClusterIP,
+			ClusterIPs:     o.ClusterIPs,
+			IPFamilies:     o.IPFamilies,
+			IPFamilyPolicy: o.IPFamilyPolicy,
+			ExternalIPs:    o.ExternalIPs,
+		}
 	}
 	if w.chance(30) {
 		s.Labels = map[string]string{"team": one(w.draw, "x", "y")}
 	}
 	if w.chance(5) {
-		s.Annotations = map[string]string{v1.AnnotationTopologyMode: "Auto"} // no node reports its capacity, so no hints are assigned
+		// No node reports its capacity, so no hints are assigned.
+		s.Annotations = map[string]string{v1.AnnotationTopologyMode: "Auto"}
 	}
 	sp := &s.Spec
 	sp.Selector = map[string]string{"app": one(w.draw, "a", "b")}
@@ -191,10 +225,13 @@ func (w *world) setService(i int) *v1.Service {
 		sp.Selector = nil
 	}
 	sp.PublishNotReadyAddresses = w.chance(15)
-	sp.TrafficDistribution = some(w.draw, 50, one(w.draw, v1.ServiceTrafficDistributionPreferClose, v1.ServiceTrafficDistributionPreferSameZone, v1.ServiceTrafficDistributionPreferSameNode))
-	sp.InternalTrafficPolicy = some(w.draw, 50, one(w.draw, v1.ServiceInternalTrafficPolicyCluster, v1.ServiceInternalTrafficPolicyLocal))
+	sp.TrafficDistribution = some(w.draw, 50, one(w.draw, v1.ServiceTrafficDistributionPreferClose,
+		v1.ServiceTrafficDistributionPreferSameZone, v1.ServiceTrafficDistributionPreferSameNode))
+	sp.InternalTrafficPolicy = some(w.draw, 50,
+		one(w.draw, v1.ServiceInternalTrafficPolicyCluster, v1.ServiceInternalTrafficPolicyLocal))
 	if sp.Type == v1.ServiceTypeNodePort || len(sp.ExternalIPs) > 0 {
-		sp.ExternalTrafficPolicy = one(w.draw, "", v1.ServiceExternalTrafficPolicyCluster, v1.ServiceExternalTrafficPolicyLocal)
+		sp.ExternalTrafficPolicy = one(w.draw, "", v1.ServiceExternalTrafficPolicyCluster,
+			v1.ServiceExternalTrafficPolicyLocal)
 	}
 	ports := []v1.ServicePort{
 		{Name: "http", Port: 80, TargetPort: one(w.draw, intstr.IntOrString{}, intstr.FromInt32(8080), intstr.FromString("http"), intstr.FromString("http")), AppProtocol: some(w.draw, 10, "h2c")},
@@ -220,12 +257,16 @@ func (w *world) setService(i int) *v1.Service {
 
 // reach generates the immutable fields of service i: how it is exposed, and its IP families.
 func (w *world) reach(sp *v1.ServiceSpec, i int) {
-	ips := map[v1.IPFamily]string{v1.IPv4Protocol: fmt.Sprint("10.96.0.", i+1), v1.IPv6Protocol: fmt.Sprint("fd00:96::", i+1)}
+	ips := map[v1.IPFamily]string{
+		v1.IPv4Protocol: fmt.Sprint("10.96.0.", i+1),
+		v1.IPv6Protocol: fmt.Sprint("fd00:96::", i+1),
+	}
 	other := v1.IPv6Protocol
 	if w.primary == other {
 		other = v1.IPv4Protocol
 	}
-	families := one(w.draw, []v1.IPFamily{w.primary}, []v1.IPFamily{w.primary}, []v1.IPFamily{other}, []v1.IPFamily{w.primary, other})
+	families := one(w.draw, []v1.IPFamily{w.primary}, []v1.IPFamily{w.primary}, []v1.IPFamily{other},
+		[]v1.IPFamily{w.primary, other})
 	if w.chance(30) {
 		sp.ClusterIP = v1.ClusterIPNone
 	} else {
@@ -243,7 +284,8 @@ func (w *world) reach(sp *v1.ServiceSpec, i int) {
 		sp.IPFamilyPolicy = new(v1.IPFamilyPolicyRequireDualStack)
 	}
 	switch headless := sp.ClusterIP == v1.ClusterIPNone; {
-	case headless && w.primary == v1.IPv6Protocol, w.chance(60): // a headless service without pods does not reveal the primary family
+	case headless && w.primary == v1.IPv6Protocol, w.chance(60):
+		// A headless service without pods does not reveal the primary family.
 		sp.IPFamilies = families
 	case headless:
 		sp.IPFamilyPolicy = nil
@@ -253,7 +295,14 @@ func (w *world) reach(sp *v1.ServiceSpec, i int) {
 func (w *world) newPod() *v1.Pod {
 	w.draw.pods++
 	name := fmt.Sprint("p", w.draw.pods)
-	p := &v1.Pod{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Pod"}, ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: name, Labels: map[string]string{"app": one(w.draw, "a", "a", "b")}}}
+	p := &v1.Pod{
+		TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Pod"},
+		ObjectMeta: metav1.ObjectMeta{
+			Namespace: "shop",
+			Name:      name,
+			Labels:    map[string]string{"app": one(w.draw, "a", "a", "b")},
+		},
+	}
 	if w.chance(5) {
 		p.Namespace = "lab" // a namespace without services
 	}
@@ -266,11 +315,21 @@ func (w *world) newPod() *v1.Pod {
 		c.Ports = append(c.Ports, v1.ContainerPort{Name: "http", ContainerPort: one[int32](w.draw, 8000, 8000, 8001)})
 	}
 	if w.chance(60) {
-		c.Ports = append(c.Ports, v1.ContainerPort{Name: "dns", ContainerPort: 5353, Protocol: one(w.draw, v1.ProtocolUDP, v1.ProtocolUDP, v1.ProtocolTCP)})
+		c.Ports = append(c.Ports, v1.ContainerPort{
+			Name:          "dns",
+			ContainerPort: 5353,
+			Protocol:      one(w.draw, v1.ProtocolUDP, v1.ProtocolUDP, v1.ProtocolTCP),
+		})
 	}
 	p.Spec.Containers = []v1.Container{c}
 	if w.chance(5) {
-		p.Spec.InitContainers = []v1.Container{{Name: "side", RestartPolicy: some(w.draw, 70, v1.ContainerRestartPolicyAlways), Ports: []v1.ContainerPort{{Name: "dns", ContainerPort: 5454, Protocol: v1.ProtocolUDP}}}}
+		p.Spec.InitContainers = []v1.Container{
+			{
+				Name:          "side",
+				RestartPolicy: some(w.draw, 70, v1.ContainerRestartPolicyAlways),
+				Ports:         []v1.ContainerPort{{Name: "dns", ContainerPort: 5454, Protocol: v1.ProtocolUDP}},
+			},
+		}
 	}
 	if w.chance(15) {
 		p.Spec.Hostname, p.Spec.Subdomain = name, one(w.draw, "s0", "s1")
@@ -282,7 +341,12 @@ func (w *world) newPod() *v1.Pod {
 
 // status generates a pod's status and addresses.
 func (w *world) status(p *v1.Pod) {
-	p.Status = v1.PodStatus{Phase: v1.PodRunning, Conditions: []v1.PodCondition{{Type: v1.PodReady, Status: one(w.draw, v1.ConditionTrue, v1.ConditionTrue, v1.ConditionFalse)}}}
+	p.Status = v1.PodStatus{
+		Phase: v1.PodRunning,
+		Conditions: []v1.PodCondition{
+			{Type: v1.PodReady, Status: one(w.draw, v1.ConditionTrue, v1.ConditionTrue, v1.ConditionFalse)},
+		},
+	}
 	if w.chance(10) {
 		p.Status.Phase = v1.PodPending
 		return
@@ -290,7 +354,9 @@ func (w *world) status(p *v1.Pod) {
 	w.addrs++
 	four, six := fmt.Sprint("10.0.0.", w.addrs), fmt.Sprint("fd00::", w.addrs)
 	for _, name := range slices.Sorted(maps.Keys(w.pods)) { // a terminating pod's address may be reused
-		if o := w.pods[name]; o.DeletionTimestamp != nil && p.DeletionTimestamp == nil && len(o.Status.PodIPs) == 1 && w.chance(30) && w.shares(o.Status.PodIP) == 1 {
+		o := w.pods[name]
+		if o.DeletionTimestamp != nil && p.DeletionTimestamp == nil && len(o.Status.PodIPs) == 1 && w.chance(30) &&
+			w.shares(o.Status.PodIP) == 1 {
 			p.Status.PodIP = o.Status.PodIP
 			return
 		}
@@ -320,7 +386,10 @@ func (w *world) changePod(key string) *v1.Pod {
 	case n < 4:
 		for i := range p.Status.Conditions {
 			c := &p.Status.Conditions[i]
-			c.Status = map[v1.ConditionStatus]v1.ConditionStatus{v1.ConditionTrue: v1.ConditionFalse, v1.ConditionFalse: v1.ConditionTrue}[c.Status]
+			c.Status = map[v1.ConditionStatus]v1.ConditionStatus{
+				v1.ConditionTrue:  v1.ConditionFalse,
+				v1.ConditionFalse: v1.ConditionTrue,
+			}[c.Status]
 		}
 	case n < 7 && w.shares(p.Status.PodIP) < 2: // which of two terminating pods wins is unspecified
 		p.DeletionTimestamp = &metav1.Time{Time: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)}
@@ -365,7 +434,8 @@ func text(e *discovery.Endpoint) string {
 	return strings.Join(t, ", ")
 }
 
-// groups returns the contents of the reconciler's slices, independent of their names and of how endpoints are distributed.
+// groups returns the contents of the reconciler's slices, independent of their names and of how endpoints are
+// distributed.
 func (w *world) groups() map[string]map[string][]string {
 	all := map[string]map[string][]string{}
 	for _, s := range w.slices {

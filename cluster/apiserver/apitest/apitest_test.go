@@ -72,7 +72,10 @@ func deployment(name string) string {
 
 func TestTenMinutesPassInABubble(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := apitest.Start(t, apitest.Config{Nodes: 3, Ready: func(c apitest.Container) bool { return c.Image != "broken" }})
+		env := apitest.Start(t, apitest.Config{
+			Nodes: 3,
+			Ready: func(c apitest.Container) bool { return c.Image != "broken" },
+		})
 		deployments := open(t, env, "deployments.v1.apps")
 		deployments.create(deployment("good"))
 		deployments.create(deployment("broken"))
@@ -108,8 +111,10 @@ func TestContainersAreFunctions(t *testing.T) {
 			return err
 		}})
 		pods := open(t, env, "pods.v1.")
-		open(t, env, "configmaps.v1.").create(`{apiVersion: v1, kind: ConfigMap, metadata: {name: code}, data: {first: "4", second: "2"}}`)
-		open(t, env, "services.v1.").create(`{apiVersion: v1, kind: Service, metadata: {name: server}, spec: {selector: {app: server}, ports: [{port: 80, targetPort: http}]}}`)
+		open(t, env, "configmaps.v1.").
+			create(`{apiVersion: v1, kind: ConfigMap, metadata: {name: code}, data: {first: "4", second: "2"}}`)
+		open(t, env, "services.v1.").
+			create(`{apiVersion: v1, kind: Service, metadata: {name: server}, spec: {selector: {app: server}, ports: [{port: 80, targetPort: http}]}}`)
 		pods.create(`{apiVersion: v1, kind: Pod, metadata: {name: server, labels: {app: server}}, spec: {volumes: [{name: v, configMap: {name: code}}], containers: [{name: a, image: server,
  ports: [{name: http, containerPort: 8080}], envFrom: [{configMapRef: {name: code}}], volumeMounts: [{name: v, mountPath: /etc/code}]}]}}`)
 		time.Sleep(time.Second)
@@ -146,7 +151,10 @@ func writeManifests(t *testing.T, text string) []string {
 func refuseAll(w http.ResponseWriter, r *http.Request) {
 	var review admissionv1.AdmissionReview
 	json.NewDecoder(r.Body).Decode(&review)
-	review.Response = &admissionv1.AdmissionResponse{UID: review.Request.UID, Result: &metav1.Status{Message: "refused at " + r.URL.Path}}
+	review.Response = &admissionv1.AdmissionResponse{
+		UID:    review.Request.UID,
+		Result: &metav1.Status{Message: "refused at " + r.URL.Path},
+	}
 	w.Header().Set("Content-Type", "application/json")
 	json.NewEncoder(w).Encode(review)
 }
@@ -154,7 +162,8 @@ func refuseAll(w http.ResponseWriter, r *http.Request) {
 func expectWebhook(t *testing.T, env *apitest.Env) {
 	all := open(t, env, "rooms.v1.game.example")
 	all.want("lobby", `"kind":"Room"`)
-	if err := all.try("{apiVersion: game.example/v1, kind: Room, metadata: {name: a}}"); !strings.Contains(fmt.Sprint(err), "refused at /check") {
+	err := all.try("{apiVersion: game.example/v1, kind: Room, metadata: {name: a}}")
+	if !strings.Contains(fmt.Sprint(err), "refused at /check") {
 		t.Error(err)
 	}
 }

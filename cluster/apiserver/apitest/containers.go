@@ -31,7 +31,8 @@ type Container struct {
 
 	// Log is what kubectl logs shows.
 	Log io.Writer
-	// Listen opens one of the pod's ports, by name or number. Dial connects as the pod, also to a service such as "db.default:5432".
+	// Listen opens one of the pod's ports, by name or number. Dial connects as the pod, also to a service such as
+	// "db.default:5432".
 	Listen func(port string) (net.Listener, error)
 	Dial   func(ctx context.Context, network, address string) (net.Conn, error)
 }
@@ -90,9 +91,19 @@ func (all *containers) probeReadiness(_ context.Context, r runner.Running) error
 
 func describeContainer(r runner.Running) (Container, error) {
 	c := Container{
-		Namespace: r.Namespace, Pod: r.Name, Name: cmp.Or(r.Container, "main"), Node: r.Status.Node, Labels: r.Labels, Image: r.Image,
-		Command: slices.Concat(r.Command, r.Args), Env: map[string]string{}, Mounts: map[string]string{}, Restarts: r.Status.Restarts,
-		Log: r.Log, Listen: r.Listen, Dial: r.Network.DialContext,
+		Namespace: r.Namespace,
+		Pod:       r.Name,
+		Name:      cmp.Or(r.Container, "main"),
+		Node:      r.Status.Node,
+		Labels:    r.Labels,
+		Image:     r.Image,
+		Command:   slices.Concat(r.Command, r.Args),
+		Env:       map[string]string{},
+		Mounts:    map[string]string{},
+		Restarts:  r.Status.Restarts,
+		Log:       r.Log,
+		Listen:    r.Listen,
+		Dial:      r.Network.DialContext,
 	}
 	for _, m := range r.Mounts {
 		c.Mounts[m.Path] = filepath.Join(r.VolumeDir(m.Volume), m.SubPath)

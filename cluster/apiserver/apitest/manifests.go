@@ -53,7 +53,8 @@ func readManifests(paths []string) (all []manifest, _ error) {
 		if entries, err := os.ReadDir(given); err == nil {
 			files = nil
 			for _, e := range entries {
-				if slices.Contains([]string{".yaml", ".yml", ".json"}, filepath.Ext(e.Name())) && !strings.HasPrefix(e.Name(), ".") {
+				if slices.Contains([]string{".yaml", ".yml", ".json"}, filepath.Ext(e.Name())) &&
+					!strings.HasPrefix(e.Name(), ".") {
 					files = append(files, filepath.Join(given, e.Name()))
 				}
 			}
@@ -66,7 +67,11 @@ func readManifests(paths []string) (all []manifest, _ error) {
 			}
 		}
 		if len(all) == before {
-			return nil, &clusterparts.FieldError{Object: "apitest.Config", Path: fmt.Sprintf("Manifests[%d]", i), Reason: fmt.Sprintf("is %q, which has no objects", given)}
+			return nil, &clusterparts.FieldError{
+				Object: "apitest.Config",
+				Path:   fmt.Sprintf("Manifests[%d]", i),
+				Reason: fmt.Sprintf("is %q, which has no objects", given),
+			}
 		}
 	}
 	slices.SortStableFunc(all, func(a, b manifest) int { return a.rank() - b.rank() })
@@ -79,7 +84,8 @@ func readManifestFile(file string) (all []manifest, _ error) {
 		return nil, err
 	}
 	defer f.Close()
-	for documents := utilyaml.NewYAMLOrJSONDecoder(transform.NewReader(f, unicode.BOMOverride(transform.Nop)), 4096); ; {
+	for documents := utilyaml.NewYAMLOrJSONDecoder(transform.NewReader(f, unicode.BOMOverride(transform.Nop)),
+		4096); ; {
 		var data json.RawMessage
 		if err := documents.Decode(&data); errors.Is(err, io.EOF) {
 			return all, nil
@@ -93,7 +99,8 @@ func readManifestFile(file string) (all []manifest, _ error) {
 		}
 		for _, item := range items {
 			members, _ := item.(map[string]any)
-			if o := (&kube.Object{Object: members}); o.GetKind() != "" && o.GroupVersionKind().Group != "kustomize.config.k8s.io" {
+			o := (&kube.Object{Object: members})
+			if o.GetKind() != "" && o.GroupVersionKind().Group != "kustomize.config.k8s.io" {
 				all = append(all, manifest{o, file})
 			}
 		}
@@ -135,13 +142,15 @@ func (a applier) applyObject(ctx context.Context, o *kube.Object) error {
 		return fmt.Errorf("%s has no such kind", o.GetAPIVersion())
 	} else if served.APIResources[i].Namespaced {
 		namespace := cmp.Or(o.GetNamespace(), metav1.NamespaceDefault) // kustomize would replace kubebuilder's "system"
-		err := a.callAPI(ctx, "POST", "/api/v1/namespaces", fmt.Appendf(nil, `{"metadata":{"name":%q}}`, namespace), &struct{}{})
+		err := a.callAPI(ctx, "POST", "/api/v1/namespaces", fmt.Appendf(nil, `{"metadata":{"name":%q}}`, namespace),
+			&struct{}{})
 		at += "/namespaces/" + namespace
 		if err != nil && !apierrors.IsAlreadyExists(err) {
 			return err
 		}
 	}
-	return a.callAPI(ctx, "POST", path.Join(at, served.APIResources[i].Name)+"?fieldManager=apitest", kube.Encode(o.Object), &struct{}{})
+	return a.callAPI(ctx, "POST", path.Join(at, served.APIResources[i].Name)+"?fieldManager=apitest",
+		kube.Encode(o.Object), &struct{}{})
 }
 
 func (a applier) callAPI(ctx context.Context, method, at string, body []byte, into any) error {

@@ -19,7 +19,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/memnet"
 )
 
-// WebhookServer is where the cluster expects the webhooks of Config.Manifests. These are the Options of controller-runtime's webhook.NewServer.
+// WebhookServer is where the cluster expects the webhooks of Config.Manifests. These are the Options of
+// controller-runtime's webhook.NewServer.
 type WebhookServer struct {
 	Host    string
 	Port    int
@@ -32,7 +33,8 @@ const (
 	webhookAddr = ":9443"
 )
 
-// network is that of the API server. It is the machine's, but for the API's listener and for webhooks that have a handler.
+// network is that of the API server. It is the machine's, but for the API's listener and for webhooks that have a
+// handler.
 type network struct {
 	clusterparts.SystemNetwork
 	memory      *memnet.Net
@@ -85,7 +87,8 @@ func (p *parts) redirectWebhooks(ctx context.Context, objects []manifest) (serve
 	for _, client := range clients {
 		path := kube.Field[string](client, "service", "path")
 		clear(client.Object)
-		client.Object["url"], client.Object["caBundle"] = "https://"+p.network.webhookHost+path, base64.StdEncoding.EncodeToString(authority)
+		client.Object["url"], client.Object["caBundle"] =
+			"https://"+p.network.webhookHost+path, base64.StdEncoding.EncodeToString(authority)
 	}
 	return server, p.serveInMemory(ctx, pair)
 }
@@ -119,7 +122,8 @@ func writeCertificate(server WebhookServer) (authorityPEM []byte, pair tls.Certi
 	cert, key, err2 := authority.Issue("localhost", life, server.Host)
 	pair, err3 := tls.X509KeyPair(cert, key)
 	return authorityPEM, pair, cmp.Or(err1, err2, err3,
-		os.WriteFile(filepath.Join(server.CertDir, "tls.crt"), cert, 0o600), os.WriteFile(filepath.Join(server.CertDir, "tls.key"), key, 0o600))
+		os.WriteFile(filepath.Join(server.CertDir, "tls.crt"), cert, 0o600),
+		os.WriteFile(filepath.Join(server.CertDir, "tls.key"), key, 0o600))
 }
 
 func (p *parts) serveInMemory(ctx context.Context, pair tls.Certificate) error {
@@ -127,7 +131,9 @@ func (p *parts) serveInMemory(ctx context.Context, pair tls.Certificate) error {
 	if err != nil {
 		return err
 	}
-	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { (*p.network.webhooks.Load()).ServeHTTP(w, r) })}
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		(*p.network.webhooks.Load()).ServeHTTP(w, r)
+	})}
 	var serving sync.WaitGroup
 	serving.Go(func() {
 		_ = server.Serve(tls.NewListener(listener, &tls.Config{Certificates: []tls.Certificate{pair}}))

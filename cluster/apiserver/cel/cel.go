@@ -1,10 +1,11 @@
-// Package cel gives an API server the Common Expression Language: the x-kubernetes-validations of custom resources, and the
-// matchConditions of webhooks.
+// Package cel gives an API server the Common Expression Language: the x-kubernetes-validations of custom resources, and
+// the matchConditions of webhooks.
 //
 //	srv, err := apiserver.Open(apiserver.Config{Node: node, Rules: cel.Rules})
 //
-// The validator, the functions and the limits of cost are Kubernetes' own. They come from k8s.io/apiserver, which is large, and registers
-// feature gates and metrics for the whole process when it is imported. That is why this is a package of its own.
+// The validator, the functions and the limits of cost are Kubernetes' own. They come from k8s.io/apiserver, which is
+// large, and registers feature gates and metrics for the whole process when it is imported. That is why this is a
+// package of its own.
 package cel
 
 import (

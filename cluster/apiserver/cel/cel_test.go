@@ -18,11 +18,16 @@ func definitionWith(rules string) string {
 }
 
 func TestRulesOfASchema(t *testing.T) {
-	const definitions, ranges = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", "/apis/shop.example/v1/ranges"
+	const definitions, ranges = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+		"/apis/shop.example/v1/ranges"
 	servertest.Run(t, withRules, func(_ *testing.T, c *servertest.Cluster) {
 		c.Refused(422, "undefined field", "POST", definitions, definitionWith(`{rule: self.odd > 1}`))
-		c.Refused(422, "estimated cost", "POST", definitions, definitionWith(`{rule: "self.words.all(a, self.words.all(b, a.contains(b)))"}`))
-		c.Do("POST", definitions, definitionWith(`{rule: self.low <= self.high, message: is reversed}, {rule: self.low == oldSelf.low, fieldPath: .low}`))
+		c.Refused(422, "estimated cost",
+			"POST", definitions, definitionWith(`{rule: "self.words.all(a, self.words.all(b, a.contains(b)))"}`))
+		c.Do("POST", definitions,
+			definitionWith(
+				`{rule: self.low <= self.high, message: is reversed}, {rule: self.low == oldSelf.low, fieldPath: .low}`,
+			))
 		c.Refused(422, "is reversed", "POST", ranges, `{metadata: {name: a}, spec: {low: 2, high: 1}}`)
 		c.Do("POST", ranges, `{metadata: {name: a}, spec: {low: 1, high: 5}}`)
 		c.Refused(422, "spec.low", "MERGE", ranges+"/a", `spec: {low: 2}`)
@@ -34,7 +39,8 @@ func TestRulesOfASchema(t *testing.T) {
 }
 
 func TestMatchConditions(t *testing.T) {
-	const hooks, configMaps = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations", "/api/v1/namespaces/default/configmaps"
+	const hooks, configMaps = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
+		"/api/v1/namespaces/default/configmaps"
 	hookWith := func(expression string) string {
 		return `{metadata: {name: h}, webhooks: [{name: h.shop.example, sideEffects: None, admissionReviewVersions: [v1],
 			clientConfig: {service: {namespace: default, name: missing}}, rules: [{operations: [CREATE], apiGroups: [""], apiVersions: [v1], resources: [configmaps]}],
@@ -47,6 +53,7 @@ func TestMatchConditions(t *testing.T) {
 		c.Do("POST", configMaps, `metadata: {name: skipped}`)
 		c.Refused(500, "no such key", "POST", configMaps, `metadata: {name: m}`)
 		c.Refused(500, "missing.default.svc", "POST", configMaps, `{metadata: {name: m}, data: {a: b}}`)
-		c.Refused(500, "cost limit", "POST", configMaps, `{metadata: {name: m}, data: {a: `+strings.Repeat("b", 20_000)+`}}`)
+		c.Refused(500, "cost limit",
+			"POST", configMaps, `{metadata: {name: m}, data: {a: `+strings.Repeat("b", 20_000)+`}}`)
 	})
 }

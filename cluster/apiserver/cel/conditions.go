@@ -16,7 +16,8 @@ import (
 // conditionEnvironment inherits the limit of cost for one expression.
 var conditionEnvironment = sync.OnceValues(func() (*celgo.Env, error) {
 	return baseEnvironment().NewExpressionsEnv().Extend(
-		celgo.Variable("object", celgo.DynType), celgo.Variable("oldObject", celgo.DynType), celgo.Variable("request", celgo.DynType))
+		celgo.Variable("object", celgo.DynType), celgo.Variable("oldObject", celgo.DynType),
+		celgo.Variable("request", celgo.DynType))
 })
 
 func (engine) CompileConditions(expressions ...string) (rules.Conditions, error) {

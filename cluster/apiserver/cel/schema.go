@@ -32,7 +32,8 @@ func (engine) CompileSchema(s *structural.Structural) rules.Validator {
 		var opts []schemacel.Option
 		if c.Old != nil {
 			old = c.Old.Object
-			opts = append(opts, schemacel.WithRatcheting(common.NewCorrelatedObject(c.New.Object, old, &model.Structural{Structural: s})))
+			opts = append(opts, schemacel.WithRatcheting(common.NewCorrelatedObject(c.New.Object, old,
+				&model.Structural{Structural: s})))
 		}
 		ctx = warning.WithWarningRecorder(ctx, recorder{c.Warnings})
 		errs, _ := validator.Validate(ctx, nil, s, c.New.Object, old, limits.RuntimeCELCostBudget, opts...)
@@ -95,7 +96,8 @@ func (c *schemaCheck) checkTree(s *structural.Structural, at place) {
 func (c *schemaCheck) checkRules(s *structural.Structural, at place) {
 	list := at.path.Child("x-kubernetes-validations")
 	self := model.SchemaDeclType(s, s == c.root || s.XEmbeddedResource)
-	results, err := schemacel.Compile(s, self, limits.PerCallLimit, baseEnvironment(), schemacel.NewExpressionsEnvLoader())
+	results, err := schemacel.Compile(s, self, limits.PerCallLimit, baseEnvironment(),
+		schemacel.NewExpressionsEnvLoader())
 	if err != nil {
 		c.errs = append(c.errs, field.Forbidden(list, err.Error()))
 	}
@@ -107,11 +109,14 @@ func (c *schemaCheck) checkRules(s *structural.Structural, at place) {
 		case compiled.Program == nil:
 			c.errs = append(c.errs, field.Required(path.Child("rule"), ""))
 		case compiled.MessageExpressionError != nil:
-			c.errs = append(c.errs, field.Invalid(path.Child("messageExpression"), rule.MessageExpression, compiled.MessageExpressionError.Detail))
+			c.errs = append(c.errs, field.Invalid(path.Child("messageExpression"), rule.MessageExpression,
+				compiled.MessageExpressionError.Detail))
 		case compiled.UsesOldSelf && !at.hasOld:
-			c.errs = append(c.errs, field.Invalid(path.Child("rule"), rule.Rule, "oldSelf is unknown within a list whose x-kubernetes-list-type is not map"))
+			c.errs = append(c.errs, field.Invalid(path.Child("rule"), rule.Rule,
+				"oldSelf is unknown within a list whose x-kubernetes-list-type is not map"))
 		case rule.FieldPath != "" && compiled.NormalizedRuleFieldPath == "":
-			c.errs = append(c.errs, field.Invalid(path.Child("fieldPath"), rule.FieldPath, "must lead to a field of the schema"))
+			c.errs = append(c.errs, field.Invalid(path.Child("fieldPath"), rule.FieldPath,
+				"must lead to a field of the schema"))
 		}
 		if at.isUnbounded {
 			at.count = float64(compiled.MaxCardinality)
@@ -125,7 +130,10 @@ func (c *schemaCheck) checkRules(s *structural.Structural, at place) {
 
 func (c *schemaCheck) limitCost(path *field.Path, cost, most float64) {
 	if cost > most {
-		reason := fmt.Sprintf("the estimated cost is %.3g times the limit; bound what is read with maxItems, maxProperties and maxLength", cost/most)
+		reason := fmt.Sprintf(
+			"the estimated cost is %.3g times the limit; bound what is read with maxItems, maxProperties and maxLength",
+			cost/most,
+		)
 		c.errs = append(c.errs, field.Forbidden(path, reason))
 	}
 }

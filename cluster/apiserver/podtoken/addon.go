@@ -1,9 +1,10 @@
-// Package podtoken lets pods use Kubernetes' API, as operators do. Give [Addon] to every node, also to workers, and open an
-// apiserver.Server on at least one.
+// Package podtoken lets pods use Kubernetes' API, as operators do. Give [Addon] to every node, also to workers, and
+// open an apiserver.Server on at least one.
 //
 // Each container gets the variables KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT, and the directory
-// /var/run/secrets/kubernetes.io/serviceaccount with token, ca.crt and namespace. A process or a function has no mounts: it finds the
-// directory as the volume [Volume]. The addon also writes the files of workload.APIAccess. See docs/kubernetes/access.md.
+// /var/run/secrets/kubernetes.io/serviceaccount with token, ca.crt and namespace. A process or a function has no
+// mounts: it finds the directory as the volume [Volume]. The addon also writes the files of workload.APIAccess. See
+// docs/kubernetes/access.md.
 package podtoken
 
 import (
@@ -19,18 +20,27 @@ import (
 // Volume is the name for runner.Running.VolumeDir. A process has the variable VOLUME_KUBE_API_ACCESS.
 const Volume = "kube-api-access"
 
-// Addon returns the addon. With it, a pod's first start on a node waits for a server, and for its ServiceAccount unless it wants no token.
+// Addon returns the addon. With it, a pod's first start on a node waits for a server, and for its ServiceAccount unless
+// it wants no token.
 func Addon() cluster.Addon {
 	return cluster.Addon{Name: schema.TokenAddon, Open: func(n *cluster.Node) (cluster.Attachment, error) {
 		k := &keeper{logger: n.Config().Logger, pods: map[string]*heldGrant{}}
-		attached := cluster.Attachment{Run: k.renewGrants, Steps: []runner.Step{{Name: "access to the API", Prepare: k.preparePod, Undo: k.forgetPod}}}
+		attached := cluster.Attachment{
+			Run:   k.renewGrants,
+			Steps: []runner.Step{{Name: "access to the API", Prepare: k.preparePod, Undo: k.forgetPod}},
+		}
 		switch {
 		case n.IsWorker():
 			k.ask = func(ctx context.Context, q request) (grant, error) { return askServer(ctx, n.DialAddon, q) }
 		case n.Store == nil:
 			return cluster.Attachment{}, cluster.ErrNoStore
 		default:
-			g := granter{&authn.Issuer{Keys: &pki.Keys{Store: n.Store, Vault: n.Secrets}, URL: "https://" + authn.ServiceName(n.Zone)}}
+			g := granter{
+				&authn.Issuer{
+					Keys: &pki.Keys{Store: n.Store, Vault: n.Secrets},
+					URL:  "https://" + authn.ServiceName(n.Zone),
+				},
+			}
 			attached.ServeWorker = g.serveWorker
 			k.ask = func(ctx context.Context, q request) (grant, error) { return g.answerNode(ctx, n.Name(), q) }
 		}

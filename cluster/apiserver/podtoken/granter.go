@@ -40,7 +40,8 @@ func (s granter) answerNode(ctx context.Context, node string, q request) (g gran
 		return g, err
 	}
 	var p workload.Pod
-	if _, err := s.readRow(ctx, schema.Pods+q.Pod, &p); err != nil || p.Status.Node != node || p.Status.Placement != q.Placement || p.Finished() {
+	if _, err := s.readRow(ctx, schema.Pods+q.Pod, &p); err != nil || p.Status.Node != node ||
+		p.Status.Placement != q.Placement || p.Finished() {
 		return g, errors.New("the server knows no such pod on this node")
 	}
 	a, err := s.Current(ctx)
@@ -62,7 +63,10 @@ func (s granter) answerNode(ctx context.Context, node string, q request) (g gran
 		g.Mount = findMounted(&p)
 		if g.Mount == "" {
 			g.Mount, files = Volume, append(files, workload.APIFile{Volume: Volume, Path: "token"})
-			g.Files = []podfiles.Supplied{{Volume: Volume, Path: "ca.crt", Data: a.PEM}, {Volume: Volume, Path: "namespace", Data: []byte(p.Namespace)}}
+			g.Files = []podfiles.Supplied{
+				{Volume: Volume, Path: "ca.crt", Data: a.PEM},
+				{Volume: Volume, Path: "namespace", Data: []byte(p.Namespace)},
+			}
 		}
 	}
 	err = s.addFiles(ctx, &g, holder, files)
@@ -80,7 +84,12 @@ func (s granter) readRow(ctx context.Context, key string, into any) (raftstore.K
 // readEpoch is the same on all servers.
 func (s granter) readEpoch(ctx context.Context) (string, error) {
 	newest, rows := raftstore.Revision(0), 0
-	for _, prefix := range []string{pki.StoreKey, authn.RevokedPrefix + authn.AccountPrefix, bundlesPrefix, schema.Services + "default/kubernetes"} {
+	for _, prefix := range []string{
+		pki.StoreKey,
+		authn.RevokedPrefix + authn.AccountPrefix,
+		bundlesPrefix,
+		schema.Services + "default/kubernetes",
+	} {
 		for kv, err := range s.Store.Range(ctx, raftstore.Range{Prefix: prefix, KeysOnly: true}, raftstore.Local()) {
 			if err != nil {
 				return "", err
@@ -109,12 +118,18 @@ func (s granter) findHolder(ctx context.Context, p *workload.Pod) (_ authn.Holde
 	}
 	key := p.Namespace + "/" + cmp.Or(p.ServiceAccount, "default")
 	row, err := s.readRow(ctx, authn.Accounts+key, &account)
-	isMounted = *cmp.Or(p.API.MountToken, account.Mount, new(true)) && (p.API.MountToken != nil || !s.hasDeclinedEarlier(ctx, p))
+	isMounted = *cmp.Or(p.API.MountToken, account.Mount, new(true)) &&
+		(p.API.MountToken != nil || !s.hasDeclinedEarlier(ctx, p))
 	if err != nil && (isMounted || slices.ContainsFunc(p.API.Files, isToken)) {
 		return authn.Holder{}, false, fmt.Errorf("the ServiceAccount %s: %w", key, err)
 	}
 	node, err := s.Store.Get(ctx, schema.Nodes+p.Status.Node, raftstore.Local())
-	return authn.Holder{Namespace: p.Namespace, Account: authn.RefOf(row), Pod: authn.Ref{Name: p.Name, UID: types.UID(p.UID())}, Node: authn.RefOf(node)}, isMounted, err
+	return authn.Holder{
+		Namespace: p.Namespace,
+		Account:   authn.RefOf(row),
+		Pod:       authn.Ref{Name: p.Name, UID: types.UID(p.UID())},
+		Node:      authn.RefOf(node),
+	}, isMounted, err
 }
 
 // hasDeclinedEarlier is for a pod that a version without Pod.API has read. Its manifest is stored without spaces.
@@ -159,8 +174,11 @@ func (s granter) joinBundles(ctx context.Context, f workload.APIFile) (string, e
 		if err = cmp.Or(err, json.Unmarshal(kv.Value, &row)); err != nil {
 			return "", err
 		}
-		if kv.Key == bundlesPrefix+f.Bundle || row.Object.Spec.SignerName == f.Signer && f.Selector.Matches(row.Metadata.Labels) {
-			for block, rest := pem.Decode([]byte(row.Object.Spec.TrustBundle)); block != nil; block, rest = pem.Decode(rest) {
+		if kv.Key == bundlesPrefix+f.Bundle ||
+			row.Object.Spec.SignerName == f.Signer && f.Selector.Matches(row.Metadata.Labels) {
+			for block, rest := pem.Decode(
+				[]byte(row.Object.Spec.TrustBundle),
+			); block != nil; block, rest = pem.Decode(rest) {
 				blocks = append(blocks, string(pem.EncodeToMemory(block)))
 			}
 		}

@@ -118,12 +118,19 @@ func describeAPI(r *runner.Running, g grant) {
 	describe := func(env *map[string]string, sources []workload.EnvSource, mounts *[]workload.Mount) {
 		all := listVariables(g.Service)
 		maps.DeleteFunc(all, func(name, _ string) bool {
-			return r.Sourced[name] != "" && len(sources) > 0 || slices.ContainsFunc(sources, func(s workload.EnvSource) bool { return s.Name == name })
+			return r.Sourced[name] != "" && len(sources) > 0 ||
+				slices.ContainsFunc(sources, func(s workload.EnvSource) bool { return s.Name == name })
 		})
 		maps.Copy(all, *env)
 		*env = all
-		if g.Mount != "" && !slices.ContainsFunc(*mounts, func(m workload.Mount) bool { return path.Clean(m.Path) == authn.MountPath }) {
-			*mounts = append(slices.Clip(*mounts), workload.Mount{Volume: g.Mount, Path: authn.MountPath, ReadOnly: true})
+		if g.Mount != "" && !slices.ContainsFunc(*mounts, func(m workload.Mount) bool {
+			return path.Clean(m.Path) == authn.MountPath
+		}) {
+			*mounts = append(slices.Clip(*mounts), workload.Mount{
+				Volume:   g.Mount,
+				Path:     authn.MountPath,
+				ReadOnly: true,
+			})
 		}
 	}
 	describe(&r.Env, r.EnvFrom, &r.Mounts)
@@ -133,8 +140,10 @@ func describeAPI(r *runner.Running, g grant) {
 			describe(&list[i].Env, list[i].EnvFrom, &list[i].Mounts)
 		}
 	}
-	if _, has := r.Pod.Volume(Volume); !has && r.VolumeDirs[g.Mount] != "" { // processes and functions know it only by this name
-		r.Pod.Volumes, r.VolumeDirs = append(slices.Clip(r.Pod.Volumes), workload.Volume{Name: Volume}), maps.Clone(r.VolumeDirs)
+	if _, has := r.Pod.Volume(Volume); !has && r.VolumeDirs[g.Mount] != "" {
+		// Processes and functions know it only by this name.
+		r.Pod.Volumes, r.VolumeDirs =
+			append(slices.Clip(r.Pod.Volumes), workload.Volume{Name: Volume}), maps.Clone(r.VolumeDirs)
 		r.VolumeDirs[Volume] = r.VolumeDirs[g.Mount]
 	}
 }

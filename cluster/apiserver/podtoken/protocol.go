@@ -13,7 +13,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 )
 
-// request says nothing of what the pod is to get: the server reads that in its own rows. Without a Pod it asks only for the Epoch.
+// request says nothing of what the pod is to get: the server reads that in its own rows. Without a Pod it asks only for
+// the Epoch.
 type request struct {
 	Pod       string `json:"pod,omitempty"`
 	Placement uint64 `json:"placement,omitempty"`
@@ -36,7 +37,9 @@ const (
 	maxRequestBytes = 4 << 10
 )
 
-func askServer(ctx context.Context, dial func(ctx context.Context, node, addon string) (net.Conn, error), q request) (g grant, _ error) {
+func askServer(
+	ctx context.Context, dial func(ctx context.Context, node, addon string) (net.Conn, error), q request,
+) (g grant, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	c, err := dial(ctx, "", schema.TokenAddon)

@@ -21,8 +21,8 @@ import (
 
 // BinaryOptions are the optional arguments of [Store.FromBinary].
 type BinaryOptions struct {
-	// Files are put below the image's root, for everybody to read: for example etc/ssl/certs/ca-certificates.crt, without which the
-	// program trusts no server. They may be directories, regular files and symbolic links.
+	// Files are put below the image's root, for everybody to read: for example etc/ssl/certs/ca-certificates.crt,
+	// without which the program trusts no server. They may be directories, regular files and symbolic links.
 	Files fs.FS
 
 	Cmd  []string // the program's arguments, unless a container has its own
@@ -32,8 +32,8 @@ type BinaryOptions struct {
 
 const programDir = "/usr/local/bin"
 
-// FromBinary makes an image of a program for Linux, and imports it as [Store.Import] does. The image has the program in /usr/local/bin
-// as its entry point, an empty /tmp, and the Files. The same input gives the same digest.
+// FromBinary makes an image of a program for Linux, and imports it as [Store.Import] does. The image has the program in
+// /usr/local/bin as its entry point, an empty /tmp, and the Files. The same input gives the same digest.
 //
 // The program must be linked statically (CGO_ENABLED=0), unless Files has its loader and libraries; only the loader is
 // looked for.
@@ -65,7 +65,8 @@ func (s *Store) FromBinary(ctx context.Context, name, program string, o BinaryOp
 	return img, err
 }
 
-// addProgram returns the manifest. The files have a layer of their own, which a new build of the program shares with the old.
+// addProgram returns the manifest. The files have a layer of their own, which a new build of the program shares with
+// the old.
 func (sp *spool) addProgram(ctx context.Context, program string, o BinaryOptions) (oci.Descriptor, error) {
 	if info, err := os.Stat(program); err != nil {
 		return oci.Descriptor{}, err
@@ -84,11 +85,18 @@ func (sp *spool) addProgram(ctx context.Context, program string, o BinaryOptions
 		return oci.Descriptor{}, err
 	}
 	entrypoint := path.Join(programDir, filepath.Base(program))
-	config := oci.Image{Platform: oci.Platform{OS: "linux", Architecture: architecture}, RootFS: oci.RootFS{Type: "layers"}, Config: oci.ImageConfig{
-		Entrypoint: []string{entrypoint}, Cmd: o.Cmd, Env: o.Env, User: cmp.Or(o.User, "65532:65532"),
-	}}
+	config := oci.Image{
+		Platform: oci.Platform{OS: "linux", Architecture: architecture},
+		RootFS:   oci.RootFS{Type: "layers"},
+		Config: oci.ImageConfig{
+			Entrypoint: []string{entrypoint}, Cmd: o.Cmd, Env: o.Env, User: cmp.Or(o.User, "65532:65532"),
+		},
+	}
 	var layers []oci.Descriptor
-	left := allowance{sp.store.cfg.MaxImageBytes, tooLargef("the files have more than the %d bytes of Config.MaxImageBytes", sp.store.cfg.MaxImageBytes)}
+	left := allowance{
+		sp.store.cfg.MaxImageBytes,
+		tooLargef("the files have more than the %d bytes of Config.MaxImageBytes", sp.store.cfg.MaxImageBytes),
+	}
 	for _, fill := range []func(layerWriter) error{
 		func(w layerWriter) error { return w.addBase(o.Files) },
 		func(w layerWriter) error { return w.addFile(entrypoint[1:], file, 0o755) },
@@ -128,11 +136,20 @@ func inspectProgram(program io.ReaderAt, files fs.FS) (architecture string, err 
 		text, _ := io.ReadAll(io.LimitReader(segment.Open(), 256))
 		loader := strings.Trim(string(text), "/\x00")
 		if !hasRegularFile(files, loader) {
-			return "", fieldError("image", "program", fmt.Sprintf("needs /%s, which is not in Files; build it with CGO_ENABLED=0", printable(loader)))
+			return "", fieldError("image", "program",
+				fmt.Sprintf("needs /%s, which is not in Files; build it with CGO_ENABLED=0", printable(loader)))
 		}
 	}
-	architectures := map[elf.Machine]string{elf.EM_X86_64: "amd64", elf.EM_386: "386", elf.EM_AARCH64: "arm64", elf.EM_ARM: "arm",
-		elf.EM_RISCV: "riscv64", elf.EM_PPC64: "ppc64le", elf.EM_S390: "s390x", elf.EM_LOONGARCH: "loong64"}
+	architectures := map[elf.Machine]string{
+		elf.EM_X86_64:    "amd64",
+		elf.EM_386:       "386",
+		elf.EM_AARCH64:   "arm64",
+		elf.EM_ARM:       "arm",
+		elf.EM_RISCV:     "riscv64",
+		elf.EM_PPC64:     "ppc64le",
+		elf.EM_S390:      "s390x",
+		elf.EM_LOONGARCH: "loong64",
+	}
 	return cmp.Or(architectures[header.Machine], header.Machine.String()), nil
 }
 
@@ -152,7 +169,8 @@ func hasRegularFile(files fs.FS, name string) bool {
 	return false
 }
 
-// layerWriter writes entries without times or owners, so that the digest depends on the contents alone. It lives for one call.
+// layerWriter writes entries without times or owners, so that the digest depends on the contents alone. It lives for
+// one call.
 type layerWriter struct {
 	ctx     context.Context
 	entries *tar.Writer
@@ -180,7 +198,8 @@ func (w layerWriter) addEntry(files fs.FS, name string, entry fs.DirEntry) error
 	case err != nil:
 		return err
 	case strings.HasPrefix(entry.Name(), ".wh."):
-		return fieldError("image.BinaryOptions", "Files", fmt.Sprintf("has %q, and in a layer such a name deletes a file", name))
+		return fieldError("image.BinaryOptions",
+			"Files", fmt.Sprintf("has %q, and in a layer such a name deletes a file", name))
 	case entry.IsDir():
 		return w.entries.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: name + "/", Mode: 0o755})
 	case entry.Type() == fs.ModeSymlink:
@@ -190,7 +209,8 @@ func (w layerWriter) addEntry(files fs.FS, name string, entry fs.DirEntry) error
 		}
 		return w.entries.WriteHeader(&tar.Header{Typeflag: tar.TypeSymlink, Name: name, Linkname: target, Mode: 0o777})
 	case !entry.Type().IsRegular():
-		return fieldError("image.BinaryOptions", "Files", fmt.Sprintf("has %q, which is no directory, regular file or symbolic link", name))
+		return fieldError("image.BinaryOptions",
+			"Files", fmt.Sprintf("has %q, which is no directory, regular file or symbolic link", name))
 	}
 	file, err := files.Open(name)
 	if err != nil {

@@ -20,7 +20,8 @@ type catalog struct {
 	dir       directory
 	userXattr bool
 
-	// namesMu is held while a record is written, so that the last one on disk is the last one in memory. It comes before mu.
+	// namesMu is held while a record is written, so that the last one on disk is the last one in memory. It comes
+	// before mu.
 	namesMu sync.Mutex
 
 	// mu is held while the empty file of a lease is made or removed, for the same reason.
@@ -43,7 +44,8 @@ type record struct {
 	Platform string        `json:"platform"` // of the store at that time
 	Manifest digest.Digest `json:"manifest"` // for the platform
 	Imported bool          `json:"imported,omitempty"`
-	Accepted []string      `json:"accepted,omitempty"` // fingerprints of the credentials that may use it; none: everybody may
+	// Fingerprints of the credentials that may use it; none: everybody may.
+	Accepted []string `json:"accepted,omitempty"`
 
 	name     imageName
 	contents *contents
@@ -53,11 +55,21 @@ type record struct {
 const maxAccepted = 64
 
 func (s *settings) newRecord(name imageName, id digest.Digest, c *contents) *record {
-	return &record{Name: name.String(), Digest: id, Platform: s.Platform, Manifest: c.manifest, name: name, contents: c, lastUsed: time.Now()}
+	return &record{
+		Name:     name.String(),
+		Digest:   id,
+		Platform: s.Platform,
+		Manifest: c.manifest,
+		name:     name,
+		contents: c,
+		lastUsed: time.Now(),
+	}
 }
 
 func (r *record) admits(credentials []Credential) bool {
-	return len(r.Accepted) == 0 || slices.ContainsFunc(credentials, func(c Credential) bool { return slices.Contains(r.Accepted, c.fingerprint()) })
+	return len(r.Accepted) == 0 || slices.ContainsFunc(credentials, func(c Credential) bool {
+		return slices.Contains(r.Accepted, c.fingerprint())
+	})
 }
 
 // inherit takes over whom the registry has admitted before, if the name still stands for the same.
@@ -98,7 +110,8 @@ func (c *catalog) addHolds(paths []string) (release func()) {
 	}
 }
 
-// giveUp reports whether nothing needs the path. If so, it stops counting as a whole layer. The caller has the path's lock.
+// giveUp reports whether nothing needs the path. If so, it stops counting as a whole layer. The caller has the path's
+// lock.
 func (c *catalog) giveUp(path string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -135,15 +148,16 @@ func (c *catalog) setLayer(dir string, state layerState) {
 	c.layers[dir] = state
 }
 
-// find returns the record for a name, or nil, and holds its files. A digest is also found under the repository's tags; then one is
-// preferred that admits the credentials.
+// find returns the record for a name, or nil, and holds its files. A digest is also found under the repository's tags;
+// then one is preferred that admits the credentials.
 func (c *catalog) find(name imageName, credentials []Credential) (r *record, release func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	r = c.names[name]
 	if name.digest != "" {
 		for n, other := range c.names {
-			isSame := n.registry == name.registry && n.repository == name.repository && (other.Digest == name.digest || other.Manifest == name.digest)
+			isSame := n.registry == name.registry && n.repository == name.repository &&
+				(other.Digest == name.digest || other.Manifest == name.digest)
 			if isSame && (r == nil || !r.admits(credentials)) {
 				r = other
 			}
@@ -202,7 +216,8 @@ func (c *catalog) removeOldest() (name string, paths []string, err error) {
 	return name, paths, err
 }
 
-// collectable lists the names of images that are not leased, imported or newly used under any name. It is called with mu held.
+// collectable lists the names of images that are not leased, imported or newly used under any name. It is called with
+// mu held.
 func (c *catalog) collectable() []*record {
 	isKept := map[digest.Digest]bool{}
 	for _, images := range c.leases {
@@ -247,8 +262,8 @@ func (c *catalog) removeChosen(choose func() *record) ([]string, error) {
 	return r.contents.paths(), nil
 }
 
-// use notes that an image is used, whose files the caller holds, and adds it to a lease unless that is empty. A lease is not synced:
-// what it protects does not outlive the kernel.
+// use notes that an image is used, whose files the caller holds, and adds it to a lease unless that is empty. A lease
+// is not synced: what it protects does not outlive the kernel.
 func (c *catalog) use(r *record, lease string) (Image, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -277,7 +292,8 @@ func (c *catalog) touch(manifest digest.Digest) {
 	for _, r := range c.names {
 		if r.Manifest == manifest {
 			r.lastUsed = time.Now()
-			_ = os.Chtimes(c.dir.abs(namePath(r.name)), time.Time{}, r.lastUsed) // at worst it is collected early after a restart
+			// At worst it is collected early after a restart.
+			_ = os.Chtimes(c.dir.abs(namePath(r.name)), time.Time{}, r.lastUsed)
 		}
 	}
 }

@@ -18,10 +18,18 @@ func loadCatalog(dir directory, cfg *settings) (*catalog, error) {
 		return nil, err
 	}
 	l := catalogLoader{cfg: cfg, images: map[digest.Digest]*contents{}, catalog: &catalog{
-		dir: dir, userXattr: cfg.owners.isUserNamespace(),
-		names: map[imageName]*record{}, leases: map[string]map[digest.Digest]*contents{}, layers: map[string]layerState{}, holds: map[string]int{},
+		dir:       dir,
+		userXattr: cfg.owners.isUserNamespace(),
+		names:     map[imageName]*record{},
+		leases:    map[string]map[digest.Digest]*contents{},
+		layers:    map[string]layerState{},
+		holds:     map[string]int{},
 	}}
-	for sub, load := range map[string]func(path string) error{namesDir: l.loadName, leasesDir: l.loadLease, layersDir: l.loadLayer} {
+	for sub, load := range map[string]func(path string) error{
+		namesDir:  l.loadName,
+		leasesDir: l.loadLease,
+		layersDir: l.loadLayer,
+	} {
 		paths, err := dir.list(sub)
 		if err != nil {
 			return nil, err

@@ -49,19 +49,21 @@ func (s *Store) makeRoom(ctx context.Context, needed int64) error {
 	return s.collect(ctx, needed)
 }
 
-// freeMore tries to free so many bytes, or a twentieth of the disk if that is more. It reports whether it has freed any.
+// freeMore tries to free so many bytes, or a twentieth of the disk if that is more. It reports whether it has freed
+// any.
 func (s *Store) freeMore(ctx context.Context, bytes int64) bool {
 	before, err := readDiskUsage(string(s.dir))
 	if err != nil {
 		return false
 	}
-	_ = s.collect(ctx, before.available+max(min(max(bytes, before.total/20), s.catalog.collectableBytes()), 1)) // less may be enough
+	// Less may be enough.
+	_ = s.collect(ctx, before.available+max(min(max(bytes, before.total/20), s.catalog.collectableBytes()), 1))
 	after, _ := readDiskUsage(string(s.dir))
 	return after.available > before.available
 }
 
-// collect deletes old leftovers. If room is short, it deletes newer ones and then images. It fails with ErrDiskFull, and spares the
-// images, if it cannot have needed bytes free.
+// collect deletes old leftovers. If room is short, it deletes newer ones and then images. It fails with ErrDiskFull,
+// and spares the images, if it cannot have needed bytes free.
 func (s *Store) collect(ctx context.Context, needed int64) error {
 	return s.locks.With(ctx, collectorLock, func() error {
 		usage, err := readDiskUsage(string(s.dir))

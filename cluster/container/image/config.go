@@ -19,18 +19,19 @@ import (
 
 // Config configures a [Store]. Only Dir is required.
 type Config struct {
-	// Dir belongs to the store: it must be missing, empty or made by a store, and only its owner may enter it afterwards. It must not
-	// lie on an overlayfs or on NFS.
+	// Dir belongs to the store: it must be missing, empty or made by a store, and only its owner may enter it
+	// afterwards. It must not lie on an overlayfs or on NFS.
 	Dir string
 
-	// DockerConfig is the path of a file like ~/.docker/config.json, with the credentials of this machine: what they pull, every caller
-	// may use. It is read whenever a registry asks for credentials, and may name credential helpers, which are looked up in PATH.
-	// A missing file has no credentials. Default: none.
+	// DockerConfig is the path of a file like ~/.docker/config.json, with the credentials of this machine: what they
+	// pull, every caller may use. It is read whenever a registry asks for credentials, and may name credential helpers,
+	// which are looked up in PATH. A missing file has no credentials. Default: none.
 	DockerConfig string
 
-	// Mirrors are asked in their order before a registry itself. A key is a registry as in an image's name ("docker.io",
-	// "registry.example:5000"), or "*" for those without an entry. A value is a URL, "https://mirror.example" or with "http"; its
-	// path, if any, goes before the name of the repository. Mirrors also resolve tags, so they are trusted like the registry.
+	// Mirrors are asked in their order before a registry itself. A key is a registry as in an image's name
+	// ("docker.io", "registry.example:5000"), or "*" for those without an entry. A value is a URL,
+	// "https://mirror.example" or with "http"; its path, if any, goes before the name of the repository. Mirrors also
+	// resolve tags, so they are trusted like the registry.
 	Mirrors map[string][]string
 
 	// PlainHTTP lists the registries that are asked without TLS. One on loopback needs no entry.
@@ -47,12 +48,13 @@ type Config struct {
 	// Default: 64 GiB; at most 1 PiB.
 	MaxImageBytes int64
 
-	// MaxExpansion limits what an image may unpack to: 64 MiB plus so many times its packed size. A file with holes counts,
-	// and is stored, at its full length. Default: 200; at most 1,000,000; -1 leaves only MaxImageBytes.
+	// MaxExpansion limits what an image may unpack to: 64 MiB plus so many times its packed size. A file with holes
+	// counts, and is stored, at its full length. Default: 200; at most 1,000,000; -1 leaves only MaxImageBytes.
 	MaxExpansion int
 
-	// Once CollectFrom percent of Dir's file system are used, the images that have been unused for longest are removed, until
-	// CollectTo percent are. Defaults: 85, and 5 less than CollectFrom; 1 to 100. With 100, images go only when a new one needs the room.
+	// Once CollectFrom percent of Dir's file system are used, the images that have been unused for longest are removed,
+	// until CollectTo percent are. Defaults: 85, and 5 less than CollectFrom; 1 to 100. With 100, images go only when a
+	// new one needs the room.
 	CollectFrom, CollectTo int
 
 	// Logger hears of removed images, failed mirrors and damaged files. Nil discards.
@@ -113,8 +115,10 @@ func (c Config) check() (settings, error) {
 		s.mirrors[host] = nil // an empty entry is an exception from "*"
 		for i, text := range c.Mirrors[host] {
 			u, err := url.Parse(text)
-			if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Host == "" || u.User != nil || u.RawQuery != "" {
-				refuse(fmt.Sprintf("Mirrors[%q][%d]", host, i), "must be a URL like https://mirror.example, without credentials or a query")
+			if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Host == "" || u.User != nil ||
+				u.RawQuery != "" {
+				refuse(fmt.Sprintf("Mirrors[%q][%d]", host, i),
+					"must be a URL like https://mirror.example, without credentials or a query")
 			}
 			s.mirrors[host] = append(s.mirrors[host], u)
 		}

@@ -21,8 +21,9 @@ import (
 
 // A Credential is a login for some images. Printed or logged, it shows no secret.
 type Credential struct {
-	// Registry says which images, as a key of a Kubernetes pull secret does: "registry.example:5000", "*.example.com" (a star stays
-	// within one label), or "registry.example/team" for the repositories below that path. A scheme and a final /v1/ or /v2/ are ignored.
+	// Registry says which images, as a key of a Kubernetes pull secret does: "registry.example:5000", "*.example.com"
+	// (a star stays within one label), or "registry.example/team" for the repositories below that path. A scheme and a
+	// final /v1/ or /v2/ are ignored.
 	Registry string
 
 	Username, Password string
@@ -38,8 +39,9 @@ func (c Credential) GoString() string { return c.String() }
 // MarshalText is String, for logs in JSON. So a Credential can be read from JSON, but not stored that way.
 func (c Credential) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
 
-// ParsePullSecret reads the value of a Kubernetes pull secret: .dockerconfigjson, which is what "docker login" writes, or the older
-// .dockercfg. It ignores credential helpers. Its error is a *clusterparts.FieldError that quotes no secret.
+// ParsePullSecret reads the value of a Kubernetes pull secret: .dockerconfigjson, which is what "docker login" writes,
+// or the older .dockercfg. It ignores credential helpers. Its error is a *clusterparts.FieldError that quotes no
+// secret.
 func ParsePullSecret(data []byte) ([]Credential, error) {
 	const object, maxBytes = "pull secret", 1 << 20
 	if len(data) > maxBytes {
@@ -52,20 +54,23 @@ func ParsePullSecret(data []byte) ([]Credential, error) {
 		err = json.Unmarshal(auths, &entries)
 	}
 	if err != nil {
-		return nil, fieldError(object, "", `must be JSON like {"auths": {"registry.example": {"username": "…", "password": "…"}}}`)
+		return nil, fieldError(object, "",
+			`must be JSON like {"auths": {"registry.example": {"username": "…", "password": "…"}}}`)
 	}
 	var list []Credential
 	for _, registry := range slices.Sorted(maps.Keys(entries)) {
 		var entry struct{ Username, Password, Auth, IdentityToken string }
 		if json.Unmarshal(entries[registry], &entry) != nil {
-			return nil, fieldError(object, fmt.Sprintf("auths[%q]", printable(registry)), "must be an object with a username and a password, or auth")
+			return nil, fieldError(object, fmt.Sprintf("auths[%q]", printable(registry)),
+				"must be an object with a username and a password, or auth")
 		}
 		if entry.Auth != "" {
 			pair, err := base64.RawStdEncoding.DecodeString(strings.TrimRight(entry.Auth, "=\r\n "))
 			var isPair bool
 			entry.Username, entry.Password, isPair = strings.Cut(string(pair), ":")
 			if err != nil || !isPair {
-				return nil, fieldError(object, fmt.Sprintf("auths[%q].auth", printable(registry)), "must be username:password in base64")
+				return nil, fieldError(object, fmt.Sprintf("auths[%q].auth", printable(registry)),
+					"must be username:password in base64")
 			}
 		}
 		if entry.Password != "" || entry.IdentityToken != "" {
@@ -119,7 +124,11 @@ func (c Credential) login(context.Context, string) (auth.Credential, error) {
 	if password == "" {
 		return auth.EmptyCredential, nil
 	}
-	return auth.Credential{Username: cmp.Or(c.Username, "<token>"), Password: password, RefreshToken: c.IdentityToken}, nil
+	return auth.Credential{
+		Username:     cmp.Or(c.Username, "<token>"),
+		Password:     password,
+		RefreshToken: c.IdentityToken,
+	}, nil
 }
 
 // machineLogin looks a host up in Config.DockerConfig.
@@ -135,7 +144,8 @@ func (s *settings) machineLogin(ctx context.Context, host string) (login auth.Cr
 	case err == nil || ctx.Err() != nil:
 		return login, err
 	case file != nil && !errors.As(err, new(*exec.Error)): // the library's text may quote the password
-		return login, fmt.Errorf("%w: the entry for %s in %s is malformed, or its credential helper has failed", ErrDenied, host, s.DockerConfig)
+		return login, fmt.Errorf("%w: the entry for %s in %s is malformed, or its credential helper has failed",
+			ErrDenied, host, s.DockerConfig)
 	}
 	return login, fmt.Errorf("%w: %w", ErrDenied, err)
 }

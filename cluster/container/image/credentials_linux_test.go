@@ -39,7 +39,8 @@ func tokenLogin(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
 	case r.Header.Get("Authorization") == "Bearer "+token:
 		return w
 	default:
-		w.Header().Set("Www-Authenticate", `Bearer realm="https://`+r.Host+`/token",service="test",scope="repository:app:pull"`)
+		w.Header().Set("Www-Authenticate",
+			`Bearer realm="https://`+r.Host+`/token",service="test",scope="repository:app:pull"`)
 		w.WriteHeader(http.StatusUnauthorized)
 	}
 	return nil
@@ -56,13 +57,17 @@ var (
 )
 
 func TestPrivateImageIsServedOnlyToAcceptedCredentials(t *testing.T) {
-	for name, login := range map[string]func(http.ResponseWriter, *http.Request) http.ResponseWriter{"basic": basicLogin, "token": tokenLogin} {
+	for name, login := range map[string]func(http.ResponseWriter, *http.Request) http.ResponseWriter{
+		"basic": basicLogin,
+		"token": tokenLogin,
+	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, "16m", func(w *world) {
 				s := w.open(image.Config{})
 				manifest := w.origin.push("app:1", saying("private"))
 				w.origin.setIntercept(login)
-				wantSaying(w, w.pull(s, "origin.test/app:1", as(stranger, image.Credential{Registry: "origin.test", IdentityToken: "expired"}, ann)), "private")
+				wantSaying(w, w.pull(s, "origin.test/app:1",
+					as(stranger, image.Credential{Registry: "origin.test", IdentityToken: "expired"}, ann)), "private")
 				s.Close()
 				s = w.open(image.Config{})
 				for _, name := range []string{"origin.test/app:1", "origin.test/app@" + manifest.Digest.String()} {
@@ -84,7 +89,8 @@ func TestPrivateImageIsServedOnlyToAcceptedCredentials(t *testing.T) {
 				w.pull(s, "origin.test/app:1", as(ann))
 				w.pull(s, "origin.test/app:1", as(bob))
 				w.wantRequests(w.origin)
-				if record := string(must(os.ReadFile(must(filepath.Glob(w.dir + "/names/*"))[0]))); strings.Contains(record, secret) {
+				record := string(must(os.ReadFile(must(filepath.Glob(w.dir + "/names/*"))[0])))
+				if strings.Contains(record, secret) {
 					w.Errorf("the store has the password: %s", record)
 				}
 			})
@@ -102,7 +108,8 @@ func TestTokenIsRenewedDuringAPull(t *testing.T) {
 			}
 			return afterBytes(400_000, hang)(w, r)
 		})
-		wantSaying(w, w.pull(w.open(image.Config{}), "origin.test/app:1", as(image.Credential{Registry: "origin.test", IdentityToken: secret})), text)
+		wantSaying(w, w.pull(w.open(image.Config{}),
+			"origin.test/app:1", as(image.Credential{Registry: "origin.test", IdentityToken: secret})), text)
 	})
 }
 
@@ -125,7 +132,8 @@ func TestCredentialGoesOnlyWhereItBelongs(t *testing.T) {
 		w.origin.setIntercept(func(rw http.ResponseWriter, r *http.Request) http.ResponseWriter {
 			rw = basicLogin(rw, r)
 			if rw != nil && strings.Contains(r.URL.Path, "/blobs/") {
-				http.Redirect(rw, r, "https://storage.test"+r.URL.Path+"?signature="+secret, http.StatusTemporaryRedirect)
+				http.Redirect(rw, r, "https://storage.test"+r.URL.Path+"?signature="+secret,
+					http.StatusTemporaryRedirect)
 				return nil
 			}
 			return rw
@@ -134,7 +142,9 @@ func TestCredentialGoesOnlyWhereItBelongs(t *testing.T) {
 		wantSaying(w, w.pull(s, "origin.test/app:1", as(ann)), "private")
 
 		w.origin.push("app:2", saying("other"))
-		storage.setIntercept(func(http.ResponseWriter, *http.Request) http.ResponseWriter { panic(http.ErrAbortHandler) })
+		storage.setIntercept(func(http.ResponseWriter, *http.Request) http.ResponseWriter {
+			panic(http.ErrAbortHandler)
+		})
 		if err := w.pullError(s, "origin.test/app:2", as(ann)); err == nil || strings.Contains(err.Error(), secret) {
 			w.Errorf("got %v", err)
 		}
@@ -180,7 +190,9 @@ func inBase64(text string) string { return base64.StdEncoding.EncodeToString([]b
 
 func TestDockerConfig(t *testing.T) {
 	bin := t.TempDir()
-	check(os.WriteFile(bin+"/docker-credential-test", []byte("#!/bin/sh\nread host\n[ $host = origin.test ] && echo '{\"Username\":\"u\",\"Secret\":\""+secret+"\"}'\n"), 0o755))
+	check(os.WriteFile(bin+"/docker-credential-test",
+		[]byte("#!/bin/sh\nread host\n[ $host = origin.test ] && echo '{\"Username\":\"u\",\"Secret\":\""+secret+
+			"\"}'\n"), 0o755))
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 	inWorld(t, "16m", func(w *world) {
 		path := w.disk + "/config.json"
@@ -197,7 +209,8 @@ func TestDockerConfig(t *testing.T) {
 		} {
 			check(os.WriteFile(path, []byte(config), 0o600))
 			err := w.pullError(s, "origin.test/app:1", always)
-			if (err == nil) != (says == "") || err != nil && (!strings.Contains(err.Error(), says) || strings.Contains(err.Error(), secret)) {
+			if (err == nil) != (says == "") ||
+				err != nil && (!strings.Contains(err.Error(), says) || strings.Contains(err.Error(), secret)) {
 				w.Errorf("%s: %v", config, err)
 			}
 		}
@@ -208,7 +221,8 @@ func TestDockerConfig(t *testing.T) {
 func TestParsePullSecret(t *testing.T) {
 	want := []image.Credential{{Registry: "r.test", Username: "ann", Password: "a:" + secret}}
 	for _, text := range []string{
-		`{"auths": {"r.test": {"username": "ann", "password": "a:` + secret + `", "email": "x"}, "empty.test": {}}, "credsStore": "x"}`,
+		`{"auths": {"r.test": {"username": "ann", "password": "a:` + secret +
+			`", "email": "x"}, "empty.test": {}}, "credsStore": "x"}`,
 		"\ufeff" + `{"auths": {"r.test": {"auth": "` + inBase64("ann:a:"+secret) + `"}}}` + "\r\n",
 		`{"r.test": {"auth": "` + strings.TrimRight(inBase64("ann:a:"+secret), "=") + `"}}`,
 	} {
@@ -216,8 +230,16 @@ func TestParsePullSecret(t *testing.T) {
 			t.Errorf("%s: %v, %v", text, got, err)
 		}
 	}
-	for _, text := range []string{"", secret, `{"auths": []}`, `{"r.test": "` + secret + `"}`, `{"r.test": {"auth": "` + inBase64(secret) + `"}}`, strings.Repeat(" ", megabyte) + "{}"} {
-		if _, err := image.ParsePullSecret([]byte(text)); !errors.As(err, new(*clusterparts.FieldError)) || strings.Contains(err.Error(), secret) {
+	for _, text := range []string{
+		"",
+		secret,
+		`{"auths": []}`,
+		`{"r.test": "` + secret + `"}`,
+		`{"r.test": {"auth": "` + inBase64(secret) + `"}}`,
+		strings.Repeat(" ", megabyte) + "{}",
+	} {
+		_, err := image.ParsePullSecret([]byte(text))
+		if !errors.As(err, new(*clusterparts.FieldError)) || strings.Contains(err.Error(), secret) {
 			t.Errorf("%.80s: %v", text, err)
 		}
 	}
@@ -232,7 +254,8 @@ func TestParsePullSecret(t *testing.T) {
 func FuzzParsePullSecret(f *testing.F) {
 	f.Add(`{"auths": {"r.test": {"auth": "YTpi"}}}`)
 	f.Fuzz(func(t *testing.T, text string) {
-		if list, err := image.ParsePullSecret([]byte(text)); err != nil && (list != nil || !errors.As(err, new(*clusterparts.FieldError))) {
+		list, err := image.ParsePullSecret([]byte(text))
+		if err != nil && (list != nil || !errors.As(err, new(*clusterparts.FieldError))) {
 			t.Fatal(list, err)
 		}
 	})

@@ -17,13 +17,15 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// The store's directory, in format version 1. Paths in this package are relative to it. What must work on a full disk, taking a lease
-// and giving anything up, writes no data.
+// The store's directory, in format version 1. Paths in this package are relative to it. What must work on a full disk,
+// taking a lease and giving anything up, writes no data.
 const (
-	namesDir   = "names"   // a record in JSON for each name; its time of change is the last use
-	leasesDir  = "leases"  // empty files, LEASE@MANIFEST
-	blobsDir   = "blobs"   // by digest: verified, synced and then renamed
-	layersDir  = "layers"  // KEY/fs has a layer's files, and counts only beside the symbolic link KEY/size, which is made once they are synced
+	namesDir  = "names"  // a record in JSON for each name; its time of change is the last use
+	leasesDir = "leases" // empty files, LEASE@MANIFEST
+	blobsDir  = "blobs"  // by digest: verified, synced and then renamed
+	// KEY/fs has a layer's files, and counts only beside the symbolic link KEY/size, which is made once they are
+	// synced.
+	layersDir  = "layers"
 	partialDir = "partial" // downloads that can go on
 	tempDir    = "temp"    // emptied by Open
 	emptyDir   = "empty"   // the layer of an image that has none
@@ -53,7 +55,8 @@ func (d directory) newTempPath() string { return d.abs(tempDir + "/" + rand.Text
 // claim makes or checks the directory, and returns its lock.
 func (d directory) claim() (*os.File, error) {
 	if os.MkdirAll(string(d), 0o700) == nil && storedir.IsOverlay(string(d)) {
-		return nil, fieldError("image.Config", "Dir", "lies on an overlayfs, which cannot hold layers; in a container, use a volume")
+		return nil, fieldError("image.Config", "Dir",
+			"lies on an overlayfs, which cannot hold layers; in a container, use a volume")
 	}
 	lock, err := storedir.Claim(string(d), format, "image.Config")
 	if err != nil {
@@ -70,8 +73,8 @@ func (d directory) claim() (*os.File, error) {
 	return lock, nil
 }
 
-// checkXattrs tries the extended attributes that layers need. If a copy of the store has lost the one that it sets, the layers have
-// lost theirs, and deleted files would be back. Then it takes their marks away.
+// checkXattrs tries the extended attributes that layers need. If a copy of the store has lost the one that it sets, the
+// layers have lost theirs, and deleted files would be back. Then it takes their marks away.
 func (d directory) checkXattrs(owners idMaps) error {
 	name := owners.xattrClass() + "clusterparts"
 	if hasXattr(d.abs(layersDir), name) {
@@ -85,7 +88,10 @@ func (d directory) checkXattrs(owners idMaps) error {
 		return err
 	}
 	if err := setXattr(d.abs(layersDir), name); err != nil {
-		return fmt.Errorf("layers need a file system with the attributes %s*, and CAP_SYS_ADMIN or a user namespace: %w", owners.xattrClass(), err)
+		return fmt.Errorf(
+			"layers need a file system with the attributes %s*, and CAP_SYS_ADMIN or a user namespace: %w",
+			owners.xattrClass(), err,
+		)
 	}
 	return nil
 }
@@ -153,7 +159,8 @@ func (d directory) removeFile(path string) error {
 	return nil
 }
 
-// markLayer records that a layer is whole and synced. A short link needs no block, and a journal keeps it in order with the name.
+// markLayer records that a layer is whole and synced. A short link needs no block, and a journal keeps it in order with
+// the name.
 func (d directory) markLayer(dir string, bytes int64) error {
 	return os.Symlink(strconv.FormatInt(bytes, 10), d.abs(dir+"/size"))
 }

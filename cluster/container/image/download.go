@@ -42,7 +42,9 @@ func (w *stallWatch) Write(p []byte) (int, error) {
 }
 
 // repeat makes attempts until one succeeds, fails for good, or so many in a row have made no progress.
-func repeat(ctx context.Context, attempts int, attempt func(context.Context, *stallWatch) (hasAdvanced bool, err error)) error {
+func repeat(
+	ctx context.Context, attempts int, attempt func(context.Context, *stallWatch) (hasAdvanced bool, err error),
+) error {
 	for failed := 1; ; failed++ {
 		watched, cancel := context.WithCancelCause(ctx)
 		watch := &stallWatch{timer: time.AfterFunc(stallTime, func() { cancel(errStalled) })}
@@ -179,7 +181,8 @@ func (d *download) attempt(ctx context.Context, watch *stallWatch) (hasAdvanced 
 			return false, err
 		}
 	}
-	_, err = io.CopyBuffer(d, io.TeeReader(io.LimitReader(response.Body, d.blob.Size-d.size+1), watch), make([]byte, 256<<10))
+	_, err = io.CopyBuffer(d, io.TeeReader(io.LimitReader(response.Body, d.blob.Size-d.size+1), watch),
+		make([]byte, 256<<10))
 	if d.size >= d.blob.Size {
 		return true, nil
 	}

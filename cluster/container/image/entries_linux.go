@@ -26,7 +26,11 @@ type entryFilter struct {
 }
 
 func newEntryFilter(owners idMaps, disk allowance) *entryFilter {
-	return &entryFilter{owners: owners, disk: disk, memory: allowance{maxHeaderBytes, tooLargef("it has too many files, or too long names")}}
+	return &entryFilter{
+		owners: owners,
+		disk:   disk,
+		memory: allowance{maxHeaderBytes, tooLargef("it has too many files, or too long names")},
+	}
 }
 
 // admit reports whether the entry is to be written, and may change it.
@@ -58,8 +62,18 @@ func (f *entryFilter) admit(h *tar.Header) (bool, error) {
 		h.Typeflag = tar.TypeReg
 	}
 	// The library keeps headers, and any string of one may be part of a megabyte of records.
-	*h = tar.Header{Typeflag: h.Typeflag, Name: strings.Clone(h.Name), Linkname: strings.Clone(h.Linkname), Size: h.Size, Mode: h.Mode,
-		Uid: f.owners.users.orRoot(h.Uid), Gid: f.owners.groups.orRoot(h.Gid), ModTime: h.ModTime, AccessTime: h.AccessTime, PAXRecords: xattrs}
+	*h = tar.Header{
+		Typeflag:   h.Typeflag,
+		Name:       strings.Clone(h.Name),
+		Linkname:   strings.Clone(h.Linkname),
+		Size:       h.Size,
+		Mode:       h.Mode,
+		Uid:        f.owners.users.orRoot(h.Uid),
+		Gid:        f.owners.groups.orRoot(h.Gid),
+		ModTime:    h.ModTime,
+		AccessTime: h.AccessTime,
+		PAXRecords: xattrs,
+	}
 	// A runtime makes the devices that a container may have.
 	isDevice := h.Typeflag == tar.TypeChar || h.Typeflag == tar.TypeBlock
 	return !isDevice || strings.HasPrefix(path.Base(h.Name), whiteoutPrefix), nil

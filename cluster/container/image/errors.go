@@ -10,16 +10,21 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 )
 
-// The errors that a caller can act on. An invalid argument is a *clusterparts.FieldError, and a closed store gives clusterparts.ErrClosed.
+// The errors that a caller can act on. An invalid argument is a *clusterparts.FieldError, and a closed store gives
+// clusterparts.ErrClosed.
 var (
-	ErrNotFound = errors.New("not found")                  // neither the store nor, where it was asked, the registry has the image
-	ErrDenied   = errors.New("access denied")              // many registries also say this of an image that does not exist
+	// Neither the store nor, where it was asked, the registry has the image.
+	ErrNotFound = errors.New("not found")
+	// Many registries also say this of an image that does not exist.
+	ErrDenied   = errors.New("access denied")
 	ErrPlatform = errors.New("no image for this platform") // see Config.Platform
-	ErrInvalid  = errors.New("invalid image")              // a wrong digest, a path that leaves the root, an unknown format
-	ErrTooLarge = errors.New("too large")                  // see Config.MaxImageBytes and MaxExpansion; also more than 128 layers
-	ErrDiskFull = storedir.ErrDiskFull                     // and removing unused images is not enough
-	ErrLocked   = storedir.ErrLocked                       // of Open
-	ErrVersion  = storedir.ErrVersion                      // of Open
+	// A wrong digest, a path that leaves the root, an unknown format.
+	ErrInvalid = errors.New("invalid image")
+	// See Config.MaxImageBytes and MaxExpansion; also more than 128 layers.
+	ErrTooLarge = errors.New("too large")
+	ErrDiskFull = storedir.ErrDiskFull // and removing unused images is not enough
+	ErrLocked   = storedir.ErrLocked   // of Open
+	ErrVersion  = storedir.ErrVersion  // of Open
 )
 
 func invalidf(format string, args ...any) error {

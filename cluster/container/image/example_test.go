@@ -17,9 +17,11 @@ func Example() {
 	defer store.Close()
 
 	img, err := store.Pull(context.Background(), "registry.example/team/app:1.2", image.PullOptions{
-		Lease:       "app-0",
-		Credentials: []image.Credential{{Registry: "registry.example", Username: "robot", Password: os.Getenv("PASSWORD")}},
-		Progress:    func(p image.Progress) { fmt.Println(p) },
+		Lease: "app-0",
+		Credentials: []image.Credential{
+			{Registry: "registry.example", Username: "robot", Password: os.Getenv("PASSWORD")},
+		},
+		Progress: func(p image.Progress) { fmt.Println(p) },
 	})
 	if err != nil {
 		log.Print(err)
@@ -29,7 +31,9 @@ func Example() {
 }
 
 func ExampleParsePullSecret() {
-	credentials, err := image.ParsePullSecret([]byte(`{"auths": {"registry.example": {"username": "robot", "password": "secret"}}}`))
+	credentials, err := image.ParsePullSecret(
+		[]byte(`{"auths": {"registry.example": {"username": "robot", "password": "secret"}}}`),
+	)
 	fmt.Println(credentials, err)
 	// Output: [robot at registry.example] <nil>
 }

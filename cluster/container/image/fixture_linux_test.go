@@ -90,7 +90,10 @@ type draft struct {
 }
 
 func newDraft(layers ...[]byte) *draft {
-	d := &draft{blobs: map[digest.Digest][]byte{}, config: oci.Image{Platform: oci.Platform{OS: "linux", Architecture: runtime.GOARCH}}}
+	d := &draft{
+		blobs:  map[digest.Digest][]byte{},
+		config: oci.Image{Platform: oci.Platform{OS: "linux", Architecture: runtime.GOARCH}},
+	}
 	d.config.RootFS.Type = "layers"
 	d.manifest = oci.Manifest{Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: oci.MediaTypeImageManifest}
 	d.manifest.Config.MediaType = oci.MediaTypeImageConfig
@@ -118,7 +121,11 @@ func (d *draft) seal() oci.Descriptor {
 }
 
 func indexOf(manifests ...oci.Descriptor) []byte {
-	return must(json.Marshal(oci.Index{Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: oci.MediaTypeImageIndex, Manifests: manifests}))
+	return must(json.Marshal(oci.Index{
+		Versioned: specs.Versioned{SchemaVersion: 2},
+		MediaType: oci.MediaTypeImageIndex,
+		Manifests: manifests,
+	}))
 }
 
 // registry serves images from memory.
@@ -128,7 +135,8 @@ type registry struct {
 	requests []string
 	sent     int // bytes of blobs
 
-	// intercept, if set, sees each request first, and returns the writer for the usual answer, or nil if it has answered.
+	// intercept, if set, sees each request first, and returns the writer for the usual answer, or nil if it has
+	// answered.
 	intercept func(http.ResponseWriter, *http.Request) http.ResponseWriter
 }
 

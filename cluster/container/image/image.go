@@ -8,14 +8,16 @@ import (
 
 // Image describes an image in a store. The caller may change it.
 type Image struct {
-	Name   string // in full: "docker.io/library/redis:7". A digest may be found under a tag; then it is the tag.
-	Digest string // of what the name stands for, a manifest or an index; REPOSITORY@Digest names the same image for good
+	Name string // in full: "docker.io/library/redis:7". A digest may be found under a tag; then it is the tag.
+	// Of what the name stands for, a manifest or an index; REPOSITORY@Digest names the same image for good.
+	Digest string
 	ID     string // the digest of the configuration, as "docker images" shows it
 
 	// Layers are one or more directories, the lowest first, for overlayfs' lowerdir. Never write to them.
 	// The paths of many layers fit into a mount's options only relative to the directory that they share.
-	Layers    []string
-	UserXattr bool // they were made in a user namespace. Mount them with the option userxattr, or deleted files are back.
+	Layers []string
+	// They were made in a user namespace. Mount them with the option userxattr, or deleted files are back.
+	UserXattr bool
 
 	Bytes    int64     // on disk, packed and unpacked, with what other images share
 	Imported bool      // by Import or FromBinary: no registry is asked for this name, and it is never collected
@@ -35,11 +37,21 @@ type Image struct {
 func (c *catalog) image(r *record) Image {
 	run := &r.contents.run
 	img := Image{
-		Name: r.Name, Digest: r.Digest.String(), ID: r.contents.config.String(), Imported: r.Imported, LastUsed: r.lastUsed,
+		Name:       r.Name,
+		Digest:     r.Digest.String(),
+		ID:         r.contents.config.String(),
+		Imported:   r.Imported,
+		LastUsed:   r.lastUsed,
 		UserXattr:  c.userXattr,
 		Bytes:      c.bytesOf(r.contents, map[string]bool{}),
-		Entrypoint: slices.Clone(run.Entrypoint), Cmd: slices.Clone(run.Cmd), Env: slices.Clone(run.Env), User: run.User,
-		WorkingDir: run.WorkingDir, StopSignal: run.StopSignal, Volumes: slices.Sorted(maps.Keys(run.Volumes)), Labels: maps.Clone(run.Labels),
+		Entrypoint: slices.Clone(run.Entrypoint),
+		Cmd:        slices.Clone(run.Cmd),
+		Env:        slices.Clone(run.Env),
+		User:       run.User,
+		WorkingDir: run.WorkingDir,
+		StopSignal: run.StopSignal,
+		Volumes:    slices.Sorted(maps.Keys(run.Volumes)),
+		Labels:     maps.Clone(run.Labels),
 	}
 	for _, l := range r.contents.layers {
 		img.Layers = append(img.Layers, c.dir.abs(l.dir+"/fs"))

@@ -27,12 +27,13 @@ type ImportOptions struct {
 	Name string
 }
 
-// Import reads the images of a tar file as "docker save", "podman save", "ctr images export" and skopeo write it: in Docker's form or as
-// an OCI layout, plain or compressed with gzip or zstd. It returns an Image for each name; a name that the store had is replaced.
-// Pull returns them from then on whatever its policy, and they stay until [Store.Remove].
+// Import reads the images of a tar file as "docker save", "podman save", "ctr images export" and skopeo write it: in
+// Docker's form or as an OCI layout, plain or compressed with gzip or zstd. It returns an Image for each name; a name
+// that the store had is replaced. Pull returns them from then on whatever its policy, and they stay until
+// [Store.Remove].
 //
-// No name is set before all images are unpacked. If the disk fails among the names, those that are set are returned with the error.
-// ctx and Close take effect between two reads of archive.
+// No name is set before all images are unpacked. If the disk fails among the names, those that are set are returned
+// with the error. ctx and Close take effect between two reads of archive.
 //
 // Errors: ErrInvalid, ErrPlatform, ErrTooLarge, ErrDiskFull, *clusterparts.FieldError, ctx's, and those of archive.
 func (s *Store) Import(ctx context.Context, archive io.Reader, o ImportOptions) (images []Image, err error) {
@@ -193,7 +194,8 @@ func (a *spooledArchive) listImages(ctx context.Context) ([]archiveEntry, error)
 	if _, err := a.lookUp("manifest.json"); err == nil {
 		return a.listDockerArchive(ctx)
 	}
-	return nil, invalidf(`the archive has neither index.json nor manifest.json; "docker save" writes such a file, "docker export" does not`)
+	return nil,
+		invalidf(`the archive has neither index.json nor manifest.json; "docker save" writes such a file, "docker export" does not`)
 }
 
 func (a *spooledArchive) listLayout(ctx context.Context) (entries []archiveEntry, err error) {
@@ -204,11 +206,13 @@ func (a *spooledArchive) listLayout(ctx context.Context) (entries []archiveEntry
 	byPlatform := map[string][]oci.Descriptor{} // by name
 	for _, d := range index.Manifests {
 		name := d.Annotations["io.containerd.image.name"]
-		if ref := d.Annotations[oci.AnnotationRefName]; name == "" && strings.ContainsAny(ref, "/:") { // else it is only a tag
+		if ref := d.Annotations[oci.AnnotationRefName]; name == "" && strings.ContainsAny(ref, "/:") {
+			// Else it is only a tag.
 			name = ref
 		}
 		switch {
-		case name == "" && (d.ArtifactType != "" || d.Annotations["io.containerd.manifest.subject"] != ""): // a signature
+		case name == "" && (d.ArtifactType != "" || d.Annotations["io.containerd.manifest.subject"] != ""):
+			// A signature.
 		case d.Platform != nil:
 			byPlatform[name] = append(byPlatform[name], d)
 		default:
@@ -235,7 +239,8 @@ func (a *spooledArchive) listDockerArchive(ctx context.Context) (entries []archi
 	}
 	for _, image := range images {
 		if len(entries) > maxArchiveNames || len(image.Layers) > maxLayers {
-			return nil, tooLargef("the archive has more than %d names, or an image of more than %d layers", maxArchiveNames, maxLayers)
+			return nil, tooLargef("the archive has more than %d names, or an image of more than %d layers",
+				maxArchiveNames, maxLayers)
 		}
 		config, err := a.lookUp(image.Config)
 		if err != nil {
@@ -273,14 +278,16 @@ func nameImages(entries []archiveEntry, override string) (list []namedManifest, 
 	case override != "":
 		for _, e := range entries {
 			if e.manifest.Digest != entries[0].manifest.Digest {
-				return nil, fieldError("image.ImportOptions", "Name", "is for an archive with one image, and this has several")
+				return nil, fieldError("image.ImportOptions", "Name",
+					"is for an archive with one image, and this has several")
 			}
 		}
 		entries = []archiveEntry{{entries[0].manifest, override}}
 	}
 	for _, e := range entries {
 		if e.name == "" {
-			return nil, fieldError("image.ImportOptions", "Name", "is required, because the archive has an image without a full name")
+			return nil, fieldError("image.ImportOptions", "Name",
+				"is required, because the archive has an image without a full name")
 		}
 		name, err := parseName(e.name)
 		if err != nil {

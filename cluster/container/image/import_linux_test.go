@@ -44,19 +44,30 @@ func dockerArchive() []byte {
 	layer := tarOf(file("text", "saved"))
 	return tarOf(file("1/layer.tar", string(layer)), symlink("2/layer.tar", "../1/layer.tar"),
 		file("config.json", string(must(json.Marshal(newDraft(layer, layer).config)))),
-		file("manifest.json", `[{"Config": "config.json", "RepoTags": ["origin.test/app:1", "origin.test/app:2"], "Layers": ["1/layer.tar", "2/layer.tar"]}]`))
+		file("manifest.json",
+			`[{"Config": "config.json", "RepoTags": ["origin.test/app:1", "origin.test/app:2"], "Layers": ["1/layer.tar", "2/layer.tar"]}]`))
 }
 
 func TestImport(t *testing.T) {
-	layout := tarOf(layoutEntries(map[string]*draft{"origin.test/app:1": saying("saved"), "origin.test/app:2": saying("saved")})...)
-	for name, archive := range map[string][]byte{"docker": dockerArchive(), "gzip": gzipped(dockerArchive()), "layout": layout, "zstd": zstdPacked(layout)} {
+	layout := tarOf(layoutEntries(map[string]*draft{
+		"origin.test/app:1": saying("saved"),
+		"origin.test/app:2": saying("saved"),
+	})...)
+	for name, archive := range map[string][]byte{
+		"docker": dockerArchive(),
+		"gzip":   gzipped(dockerArchive()),
+		"layout": layout,
+		"zstd":   zstdPacked(layout),
+	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, "16m", func(w *world) {
 				s := w.open(image.Config{})
 				w.origin.push("app:1", saying("pulled"))
 				w.pull(s, "origin.test/app:1", plainly)
 				w.origin.takeRequests()
-				if images := must(s.Import(w.Context(), iotest.HalfReader(bytes.NewReader(archive)), image.ImportOptions{})); len(images) != 2 || !images[0].Imported {
+				images := must(s.Import(w.Context(), iotest.HalfReader(bytes.NewReader(archive)),
+					image.ImportOptions{}))
+				if len(images) != 2 || !images[0].Imported {
 					w.Fatalf("%+v", images)
 				}
 				must(s.Import(w.Context(), bytes.NewReader(archive), image.ImportOptions{Name: "origin.test/other:3"}))
@@ -83,7 +94,8 @@ func TestImportChoosesAmongPlatformsOfOneName(t *testing.T) {
 		s := w.open(image.Config{Platform: "linux/riscv64"})
 		wantSaying(w, must(s.Import(w.Context(), archive, image.ImportOptions{Name: "origin.test/app"}))[0], "riscv64")
 		s.Close()
-		wantError(w, w.pullError(w.open(image.Config{Platform: "linux/s390x"}), "origin.test/app", plainly), image.ErrPlatform)
+		wantError(w, w.pullError(w.open(image.Config{Platform: "linux/s390x"}), "origin.test/app", plainly),
+			image.ErrPlatform)
 	})
 }
 
@@ -100,13 +112,19 @@ func TestOddArchivesLeaveNothing(t *testing.T) {
 		wantError(w, try(strings.NewReader(noise(1, 1000)), ""), image.ErrInvalid, "not a tar file")
 		wantError(w, try(bytes.NewReader(dockerArchive()[:1000]), ""), image.ErrInvalid, "cut short after 1000 bytes")
 		wantError(w, try(io.MultiReader(bytes.NewReader(dockerArchive()[:1000]), iotest.ErrReader(broken)), ""), broken)
-		wantError(w, try(of(file("manifest.json", `[{"Config": "../../../etc/passwd"}]`), symlink("etc/passwd", "/etc/passwd")), ""), image.ErrInvalid, "no file")
+		wantError(w, try(of(file("manifest.json", `[{"Config": "../../../etc/passwd"}]`),
+			symlink("etc/passwd", "/etc/passwd")), ""), image.ErrInvalid, "no file")
 		wantError(w, try(of(file("index.json", `{"manifests": [{"digest": "x"}]}`)), "app"), image.ErrInvalid)
-		wantError(w, try(of(layoutEntries(map[string]*draft{"a:1": saying("a"), "b:1": newDraft(tarOf(file("../x", "")))})...), ""), image.ErrInvalid, "leaves the root")
-		wantError(w, try(bytes.NewReader(zstdPacked(tarOf(file("z", strings.Repeat("\x00", 90*megabyte))))), ""), image.ErrTooLarge, "MaxExpansion")
+		wantError(w, try(of(layoutEntries(map[string]*draft{
+			"a:1": saying("a"),
+			"b:1": newDraft(tarOf(file("../x", ""))),
+		})...), ""), image.ErrInvalid, "leaves the root")
+		wantError(w, try(bytes.NewReader(zstdPacked(tarOf(file("z", strings.Repeat("\x00", 90*megabyte))))), ""),
+			image.ErrTooLarge, "MaxExpansion")
 		wantError(w, try(layoutOf(saying("a"), "a:1"), "a@"+sha("")), image.ErrInvalid)
 		wantField(w, try(layoutOf(saying("a"), "latest"), ""), "Name")
-		wantField(w, try(of(layoutEntries(map[string]*draft{"a:1": saying("a"), "b:1": saying("b")})...), "c:1"), "Name")
+		wantField(w, try(of(layoutEntries(map[string]*draft{"a:1": saying("a"), "b:1": saying("b")})...), "c:1"),
+			"Name")
 		wantField(w, try(nil, ""), "archive")
 		w.fill("filler", 99*megabyte)
 		wantError(w, try(layoutOf(saying(noise(1, 2*megabyte)), "a:1"), ""), image.ErrDiskFull)
@@ -123,7 +141,8 @@ func fuzzImport(f *testing.F, toArchive func([]byte) io.Reader) {
 			err = s.Remove(t.Context(), "app")
 		}
 		isTyped := func(typed error) bool { return errors.Is(err, typed) }
-		if !slices.ContainsFunc([]error{nil, image.ErrInvalid, image.ErrTooLarge, image.ErrPlatform}, isTyped) && !errors.As(err, new(*clusterparts.FieldError)) {
+		if !slices.ContainsFunc([]error{nil, image.ErrInvalid, image.ErrTooLarge, image.ErrPlatform}, isTyped) &&
+			!errors.As(err, new(*clusterparts.FieldError)) {
 			t.Error(err)
 		}
 		wantEmpty(t, dir)
@@ -156,7 +175,8 @@ func TestFromBinary(t *testing.T) {
 	}
 	s := open(t, image.Config{Dir: disk + "/images"})
 	o := image.BinaryOptions{Cmd: []string{"/etc/link"}, Files: fstest.MapFS{
-		"etc/greeting": {Data: []byte("hello"), Mode: 0o600}, "etc/link": {Data: []byte("greeting"), Mode: fs.ModeSymlink},
+		"etc/greeting": {Data: []byte("hello"), Mode: 0o600},
+		"etc/link":     {Data: []byte("greeting"), Mode: fs.ModeSymlink},
 	}}
 	img := must(s.FromBinary(t.Context(), "hello", disk+"/hello", o))
 	var out []byte
@@ -169,7 +189,8 @@ func TestFromBinary(t *testing.T) {
 		}
 		out, err = run.CombinedOutput()
 	})
-	if string(out) != "hello" || err != nil || img.User != "65532:65532" || img.Name != "docker.io/library/hello:latest" {
+	if string(out) != "hello" || err != nil || img.User != "65532:65532" ||
+		img.Name != "docker.io/library/hello:latest" {
 		t.Errorf("%+v printed %q: %v", img, out, err)
 	}
 	if again := must(s.FromBinary(t.Context(), "again", disk+"/hello", o)); again.Digest != img.Digest {
@@ -186,6 +207,7 @@ func TestFromBinary(t *testing.T) {
 	wantError(t, try(s, disk+"/missing", o), fs.ErrNotExist)
 	wantField(t, try(s, disk+"/hello", image.BinaryOptions{Env: []string{"A"}}), "Env[0]")
 	wantField(t, try(s, disk+"/hello", image.BinaryOptions{Files: fstest.MapFS{".wh.x": {}}}), "Files")
-	wantError(t, try(open(t, image.Config{Dir: disk + "/other", Platform: "linux/s390x"}), disk+"/hello", o), image.ErrPlatform)
+	wantError(t, try(open(t, image.Config{Dir: disk + "/other", Platform: "linux/s390x"}), disk+"/hello", o),
+		image.ErrPlatform)
 	wantEmpty(t, disk+"/other")
 }

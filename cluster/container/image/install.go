@@ -22,7 +22,8 @@ const (
 
 var errBlobMissing = fmt.Errorf("%w: a layer is missing from the store", ErrNotFound)
 
-// holding calls f while it holds paths. If f fails because of the image or the disk, it deletes those that nothing else needs.
+// holding calls f while it holds paths. If f fails because of the image or the disk, it deletes those that nothing else
+// needs.
 func (s *Store) holding(ctx context.Context, paths []string, f func() error) error {
 	err := func() error {
 		defer s.catalog.hold(paths...)()
@@ -36,8 +37,8 @@ func (s *Store) holding(ctx context.Context, paths []string, f func() error) err
 	return err
 }
 
-// install returns once an image, whose paths the caller holds, is unpacked and on disk. Without a source, the blobs must be in the
-// store. report may be nil.
+// install returns once an image, whose paths the caller holds, is unpacked and on disk. Without a source, the blobs
+// must be in the store. report may be nil.
 func (s *Store) install(ctx context.Context, from source, image resolved, report func(Progress)) error {
 	if from == nil && s.catalog.isWhole(image.contents) {
 		return nil
@@ -85,7 +86,8 @@ func (in *installation) progress() Progress {
 	return p
 }
 
-// neededBytes is the least room that is still needed: a layer is no smaller unpacked than packed, unless it was not compressed.
+// neededBytes is the least room that is still needed: a layer is no smaller unpacked than packed, unless it was not
+// compressed.
 func (in *installation) neededBytes() int64 {
 	p := in.progress()
 	needed := p.TotalBytes - p.Bytes
@@ -102,7 +104,8 @@ func (in *installation) run(ctx context.Context) error {
 		return err
 	}
 	err := in.fetchAndUnpack(ctx)
-	if storedir.IsDiskFull(err) && in.freeMore(ctx, 4*in.image.packedBytes()) { // only unpacking tells how much room it takes
+	if storedir.IsDiskFull(err) && in.freeMore(ctx, 4*in.image.packedBytes()) {
+		// Only unpacking tells how much room it takes.
 		err = in.fetchAndUnpack(ctx)
 	}
 	if err != nil {

@@ -24,12 +24,19 @@ const isolatedEnv = "CLUSTERPARTS_IMAGE_TEST"
 
 var isolationError error
 
-// TestMain runs the tests with mounts and a network of their own; for an ordinary user, as the root of a user namespace.
+// TestMain runs the tests with mounts and a network of their own; for an ordinary user, as the root of a user
+// namespace.
 func TestMain(m *testing.M) {
 	if os.Getenv(isolatedEnv) == "" {
 		cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
-		cmd.Args[0], cmd.Env, cmd.Stdout, cmd.Stderr = os.Args[0], append(os.Environ(), isolatedEnv+"=1"), os.Stdout, os.Stderr
-		cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS | unix.CLONE_NEWNET, Pdeathsig: unix.SIGKILL}
+		cmd.Args[0] = os.Args[0]
+		cmd.Env = append(os.Environ(), isolatedEnv+"=1")
+		cmd.Stdout = os.Stdout
+		cmd.Stderr = os.Stderr
+		cmd.SysProcAttr = &syscall.SysProcAttr{
+			Unshareflags: unix.CLONE_NEWNS | unix.CLONE_NEWNET,
+			Pdeathsig:    unix.SIGKILL,
+		}
 		if os.Geteuid() != 0 {
 			cmd.SysProcAttr.Cloneflags = unix.CLONE_NEWUSER
 			cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
@@ -58,7 +65,8 @@ func check(err error) {
 }
 
 func isUserNamespace() bool {
-	return !slices.Equal(strings.Fields(string(must(os.ReadFile("/proc/self/uid_map")))), []string{"0", "0", "4294967295"})
+	return !slices.Equal(strings.Fields(string(must(os.ReadFile("/proc/self/uid_map")))),
+		[]string{"0", "0", "4294967295"})
 }
 
 // newDisk mounts a file system of that size.

@@ -47,8 +47,10 @@ func parseDocument(data []byte) (doc document, err error) {
 	case err != nil:
 		return doc, invalidf("the manifest: %v", err)
 	case doc.SchemaVersion != 2:
-		return doc, invalidf("the manifest has schema version %d, not 2; push the image again with a newer tool", doc.SchemaVersion)
-	case (doc.Config == nil) == (doc.Manifests == nil): // with both, two programs could see different images behind one digest
+		return doc, invalidf("the manifest has schema version %d, not 2; push the image again with a newer tool",
+			doc.SchemaVersion)
+	case (doc.Config == nil) == (doc.Manifests == nil):
+		// With both, two programs could see different images behind one digest.
 		return doc, invalidf("the manifest must have either a configuration or a list of manifests")
 	}
 	return doc, nil
@@ -115,11 +117,12 @@ type resolved struct {
 	documents map[digest.Digest][]byte // its manifest and configuration
 }
 
-// resolve follows the manifest or index that a name stands for to the image for the platform. It reads nothing from the store: who names
-// the digest of a private image must also have its documents.
+// resolve follows the manifest or index that a name stands for to the image for the platform. It reads nothing from the
+// store: who names the digest of a private image must also have its documents.
 func (s *settings) resolve(ctx context.Context, from source, id digest.Digest, manifest []byte) (resolved, error) {
 	doc, err := parseDocument(manifest)
-	isChosen := false // by an index. That counts, since a cross build often leaves its own platform in the configuration.
+	// By an index. That counts, since a cross build often leaves its own platform in the configuration.
+	isChosen := false
 	for depth := 0; err == nil && doc.Config == nil; depth++ {
 		if depth == maxIndexDepth {
 			return resolved{}, invalidf("indexes are nested more than %d deep", maxIndexDepth)
@@ -157,7 +160,8 @@ func (s *settings) resolve(ctx context.Context, from source, id digest.Digest, m
 
 // canRun takes a configuration without a variant for any, because builders have long left it out.
 func (s *settings) canRun(p oci.Platform) bool {
-	return platforms.Only(s.platform).Match(p) || p.Variant == "" && p.OS == s.platform.OS && p.Architecture == s.platform.Architecture
+	return platforms.Only(s.platform).Match(p) ||
+		p.Variant == "" && p.OS == s.platform.OS && p.Architecture == s.platform.Architecture
 }
 
 // chooseManifest prefers the nearest platform, and takes an entry without one last.
@@ -183,11 +187,13 @@ func (s *settings) chooseManifest(entries []oci.Descriptor) (oci.Descriptor, err
 
 func (s *settings) platformError(offered []string) error {
 	slices.Sort(offered)
-	return fmt.Errorf("%w: wanted %s, found [%s]", ErrPlatform, s.Platform, printable(strings.Join(slices.Compact(offered), " ")))
+	return fmt.Errorf("%w: wanted %s, found [%s]",
+		ErrPlatform, s.Platform, printable(strings.Join(slices.Compact(offered), " ")))
 }
 
 func (s *settings) checkManifest(doc document) error {
-	if kind := doc.Config.MediaType; kind != oci.MediaTypeImageConfig && kind != dockerConfig && kind != oldDockerConfig {
+	kind := doc.Config.MediaType
+	if kind != oci.MediaTypeImageConfig && kind != dockerConfig && kind != oldDockerConfig {
 		return invalidf("it is no container image, but an artifact of type %q", kind)
 	}
 	if len(doc.Layers) > maxLayers {
@@ -220,18 +226,23 @@ func (s *settings) describe(id digest.Digest, doc document, configJSON []byte) (
 		return nil, oci.Platform{}, invalidf("the configuration: %v", err)
 	}
 	if len(config.RootFS.DiffIDs) != len(doc.Layers) {
-		return nil, oci.Platform{}, invalidf("the manifest has %d layers, and the configuration %d", len(doc.Layers), len(config.RootFS.DiffIDs))
+		return nil, oci.Platform{}, invalidf("the manifest has %d layers, and the configuration %d",
+			len(doc.Layers), len(config.RootFS.DiffIDs))
 	}
 	c := &contents{manifest: id, config: doc.Config.Digest, run: config.Config}
-	// What a layer unpacks to depends on the layers below it, and on who its owners are on this machine. With both digests in the
-	// key, a layer is shared only where they were checked against each other.
+	// What a layer unpacks to depends on the layers below it, and on who its owners are on this machine. With both
+	// digests in the key, a layer is shared only where they were checked against each other.
 	chain := sha256.Sum256([]byte(s.owners.text))
 	for i, diffID := range config.RootFS.DiffIDs {
 		if diffID.Validate() != nil {
 			return nil, oci.Platform{}, invalidf("the configuration has %q as the digest of layer %d", diffID, i+1)
 		}
 		chain = sha256.Sum256(fmt.Append(chain[:], diffID, " ", doc.Layers[i].Digest))
-		c.layers = append(c.layers, layer{doc.Layers[i], diffID, layersDir + "/" + base64.RawURLEncoding.EncodeToString(chain[:16])})
+		c.layers = append(c.layers, layer{
+			doc.Layers[i],
+			diffID,
+			layersDir + "/" + base64.RawURLEncoding.EncodeToString(chain[:16]),
+		})
 	}
 	return c, config.Platform, nil
 }

@@ -25,7 +25,8 @@ func parseName(text string) (imageName, error) {
 	}
 	ref, err := reference.ParseDockerRef(text)
 	if err != nil {
-		return imageName{}, fieldError("image", "name", fmt.Sprintf("%q is not like registry.example/team/app:1.2: %s", text, printable(err.Error())))
+		return imageName{}, fieldError("image", "name", fmt.Sprintf("%q is not like registry.example/team/app:1.2: %s",
+			text, printable(err.Error())))
 	}
 	name := imageName{registry: reference.Domain(ref), repository: reference.Path(ref)}
 	switch ref := ref.(type) {
@@ -51,7 +52,8 @@ var leaseName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,99}$`)
 
 func checkLease(object, path, lease string) error {
 	if !leaseName.MatchString(lease) {
-		return fieldError(object, path, "must be 1 to 100 letters, digits, dots, dashes and underscores, and begin with a letter or digit")
+		return fieldError(object, path,
+			"must be 1 to 100 letters, digits, dots, dashes and underscores, and begin with a letter or digit")
 	}
 	return nil
 }

@@ -43,7 +43,8 @@ func (m idMaps) xattrClass() string {
 	return "trusted."
 }
 
-// orRoot returns id if it exists. An ordinary user often has only one ID, and nearly every image has a file of some other.
+// orRoot returns id if it exists. An ordinary user often has only one ID, and nearly every image has a file of some
+// other.
 func (m idMap) orRoot(id int) int {
 	if slices.ContainsFunc(m, func(r idRange) bool { return int64(id) >= r.first && int64(id) < r.first+r.count }) {
 		return id

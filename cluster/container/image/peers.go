@@ -73,12 +73,14 @@ func (d *download) askPeers(ctx context.Context) error {
 	}
 	for _, peer := range d.peers {
 		err := repeat(ctx, 1, func(ctx context.Context, watch *stallWatch) (bool, error) {
-			body, err := d.from.peers.Open(ctx, peer, blobshare.Blob{Host: d.from.host, Digest: d.blob.Digest.String()}, d.size)
+			body, err := d.from.peers.Open(ctx, peer, blobshare.Blob{Host: d.from.host, Digest: d.blob.Digest.String()},
+				d.size)
 			if err != nil {
 				return false, err
 			}
 			defer body.Close()
-			_, err = io.CopyBuffer(d, io.TeeReader(io.LimitReader(body, d.blob.Size-d.size), watch), make([]byte, 256<<10))
+			_, err = io.CopyBuffer(d, io.TeeReader(io.LimitReader(body, d.blob.Size-d.size), watch),
+				make([]byte, 256<<10))
 			return false, err
 		})
 		if d.size == d.blob.Size {
@@ -87,13 +89,14 @@ func (d *download) askPeers(ctx context.Context) error {
 		if ctx.Err() != nil || storedir.IsDiskFull(err) {
 			return err
 		}
-		d.from.store.cfg.Logger.Warn("a peer has not sent a whole layer", "peer", peer, "layer", d.blob.Digest, "error", err)
+		d.from.store.cfg.Logger.Warn("a peer has not sent a whole layer",
+			"peer", peer, "layer", d.blob.Digest, "error", err)
 	}
 	return nil
 }
 
-// offersBlob reports whether the registry would send a blob to this login. A manifest that names it is no proof: its author may only
-// know the digest.
+// offersBlob reports whether the registry would send a blob to this login. A manifest that names it is no proof: its
+// author may only know the digest.
 func (r *repository) offersBlob(ctx context.Context, id digest.Digest) bool {
 	ctx, cancel := context.WithTimeout(ctx, stallTime)
 	defer cancel()
@@ -104,7 +107,9 @@ func (r *repository) offersBlob(ctx context.Context, id digest.Digest) bool {
 	return err == nil
 }
 
-func (s sharedStore) Export(ctx context.Context, name string, put func(ctx context.Context, digest string, blob io.Reader) error) (manifest []byte, err error) {
+func (s sharedStore) Export(
+	ctx context.Context, name string, put func(ctx context.Context, digest string, blob io.Reader) error,
+) (manifest []byte, err error) {
 	parsed, err := parseName(name)
 	if err != nil {
 		return nil, err

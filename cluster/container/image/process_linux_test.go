@@ -63,7 +63,8 @@ func TestKilledAtAnyTime(t *testing.T) {
 		must(output.ReadString('\n'))
 		start := time.Now()
 		must(output.ReadString('\n'))
-		time.Sleep(time.Since(start) * time.Duration(round) / time.Duration(rounds)) // the kills are spread over one cycle
+		// The kills are spread over one cycle.
+		time.Sleep(time.Since(start) * time.Duration(round) / time.Duration(rounds))
 		child.Process.Kill()
 		if err := child.Wait(); child.ProcessState.Exited() {
 			t.Fatal("the child has ended by itself:", err)
@@ -81,9 +82,13 @@ func TestSparseFileOfGNUTar(t *testing.T) {
 	check(errors.Join(os.WriteFile(disk+"/text", []byte("x"), 0o644), os.Truncate(disk+"/text", 70*megabyte)))
 	layer := must(exec.Command(program, "-cS", "--format=gnu", "-C", disk, "text").Output())
 	d := newDraft(layer)
-	_, err := open(t, image.Config{Dir: disk + "/limited"}).Import(t.Context(), layoutOf(d, "app:1"), image.ImportOptions{})
+	_, err := open(t, image.Config{Dir: disk + "/limited"}).Import(t.Context(), layoutOf(d, "app:1"),
+		image.ImportOptions{})
 	wantError(t, err, image.ErrTooLarge)
-	img := must(open(t, image.Config{Dir: disk + "/images", MaxExpansion: -1}).Import(t.Context(), layoutOf(d, "app:1"), image.ImportOptions{}))[0]
+	img := must(open(t, image.Config{
+		Dir:          disk + "/images",
+		MaxExpansion: -1,
+	}).Import(t.Context(), layoutOf(d, "app:1"), image.ImportOptions{}))[0]
 	if size := must(os.Stat(img.Layers[0] + "/text")).Size(); size != 70*megabyte {
 		t.Errorf("it has %d bytes", size)
 	}
@@ -138,11 +143,18 @@ func startDockerRegistry(t *testing.T, dir string) (address string, roots *x509.
 	model.Close()
 	address, pair := model.Listener.Addr().String(), model.TLS.Certificates[0]
 	check(errors.Join(
-		os.WriteFile(dir+"/ca.crt", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: pair.Certificate[0]}), 0o600),
-		os.WriteFile(dir+"/key.pem", pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: must(x509.MarshalPKCS8PrivateKey(pair.PrivateKey))}), 0o600),
-		os.WriteFile(dir+"/htpasswd", []byte("ann:$2y$04$1ChfzZSbOlcYN8QIlpSWA.GMF8Fip8WTkg7BnlFjGXXnTrjzSeE4i\n"), 0o600),
-		os.WriteFile(dir+"/registry.yaml", fmt.Appendf(nil, "version: 0.1\nstorage: {filesystem: {rootdirectory: data}}\n"+
-			"auth: {htpasswd: {realm: test, path: htpasswd}}\nhttp: {addr: %q, tls: {certificate: ca.crt, key: key.pem}}\n", address), 0o600)))
+		os.WriteFile(dir+"/ca.crt", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: pair.Certificate[0]}),
+			0o600),
+		os.WriteFile(dir+"/key.pem", pem.EncodeToMemory(&pem.Block{
+			Type:  "PRIVATE KEY",
+			Bytes: must(x509.MarshalPKCS8PrivateKey(pair.PrivateKey)),
+		}), 0o600),
+		os.WriteFile(dir+"/htpasswd", []byte("ann:$2y$04$1ChfzZSbOlcYN8QIlpSWA.GMF8Fip8WTkg7BnlFjGXXnTrjzSeE4i\n"),
+			0o600),
+		os.WriteFile(dir+"/registry.yaml",
+			fmt.Appendf(nil, "version: 0.1\nstorage: {filesystem: {rootdirectory: data}}\n"+
+				"auth: {htpasswd: {realm: test, path: htpasswd}}\nhttp: {addr: %q, tls: {certificate: ca.crt, key: key.pem}}\n",
+				address), 0o600)))
 	var output bytes.Buffer
 	server := exec.Command(lookPath(t, "docker-registry"), "serve", "registry.yaml")
 	server.Dir, server.Stderr, server.SysProcAttr = dir, &output, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -173,9 +185,12 @@ func TestRealRegistryAndArchives(t *testing.T) {
 	address, roots := startDockerRegistry(t, disk)
 	skopeo := func(args ...string) {
 		t.Helper()
-		args = append([]string{"--insecure-policy", "--tmpdir", disk, "copy", "--dest-cert-dir", disk, "--dest-creds", "ann:" + secret}, args...)
+		args = append([]string{
+			"--insecure-policy", "--tmpdir", disk, "copy", "--dest-cert-dir", disk, "--dest-creds", "ann:" + secret,
+		}, args...)
 		cmd := exec.CommandContext(t.Context(), program, args...)
-		cmd.Env = append(os.Environ(), "XDG_DATA_HOME="+disk, "_CONTAINERS_ROOTLESS_UID=1") // else root gets a cache in /var/lib
+		// Else root gets a cache in /var/lib.
+		cmd.Env = append(os.Environ(), "XDG_DATA_HOME="+disk, "_CONTAINERS_ROOTLESS_UID=1")
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("skopeo %q: %v\n%s", args, err, out)
 		}
@@ -186,12 +201,17 @@ func TestRealRegistryAndArchives(t *testing.T) {
 	login := as(image.Credential{Registry: address, Username: "ann", Password: secret})
 
 	for i, c := range []struct{ to, flag string }{
-		{"docker://", "--format=v2s2"}, {"docker://", "--format=oci"}, {"docker://", "--dest-compress-format=zstd"},
-		{"docker://", "--dest-compress-format=zstd:chunked"}, {"docker-archive:", "--quiet"}, {"oci-archive:", "--quiet"},
+		{"docker://", "--format=v2s2"},
+		{"docker://", "--format=oci"},
+		{"docker://", "--dest-compress-format=zstd"},
+		{"docker://", "--dest-compress-format=zstd:chunked"},
+		{"docker-archive:", "--quiet"},
+		{"oci-archive:", "--quiet"},
 	} {
 		text, name := strconv.Itoa(i), fmt.Sprintf("%s/app%d:1", address, i)
 		first, second := tarOf(file("text", text), file("gone", "")), tarOf(file(".wh.gone", ""), file("text", text))
-		check(os.WriteFile(disk+"/in.tar", tarOf(append(layoutEntries(map[string]*draft{"1": newDraft(first, second)}), file("oci-layout", `{"imageLayoutVersion":"1.0.0"}`))...), 0o600))
+		check(os.WriteFile(disk+"/in.tar", tarOf(append(layoutEntries(map[string]*draft{"1": newDraft(first, second)}),
+			file("oci-layout", `{"imageLayoutVersion":"1.0.0"}`))...), 0o600))
 		if c.to == "docker://" {
 			skopeo(c.flag, "oci-archive:"+disk+"/in.tar", c.to+name)
 			_, err := s.Pull(t.Context(), name, plainly)

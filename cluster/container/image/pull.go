@@ -23,12 +23,13 @@ const (
 type PullOptions struct {
 	Policy Policy // default: IfNotPresent
 
-	// Lease keeps the image's files until [Store.Release], even if its name is removed or moves on. A lease can have several images.
-	// It is 1 to 100 letters, digits, dots, dashes and underscores, and begins with a letter or digit. Default: none.
+	// Lease keeps the image's files until [Store.Release], even if its name is removed or moves on. A lease can have
+	// several images. It is 1 to 100 letters, digits, dots, dashes and underscores, and begins with a letter or digit.
+	// Default: none.
 	Lease string
 
-	// Credentials are the caller's own. Those that cover the image are tried in turn, and then the machine's, or none. Each is sent
-	// only to a registry or mirror that it covers, and to the token server which that names.
+	// Credentials are the caller's own. Those that cover the image are tried in turn, and then the machine's, or none.
+	// Each is sent only to a registry or mirror that it covers, and to the token server which that names.
 	Credentials []Credential
 
 	// Progress is called twice a second while layers are fetched or unpacked, on the goroutine of Pull.
@@ -43,17 +44,20 @@ type Progress struct {
 
 // String returns a text for a status, like "12.5 of 87.0 MB downloaded, 1 of 4 layers unpacked".
 func (p Progress) String() string {
-	return fmt.Sprintf("%.1f of %.1f MB downloaded, %d of %d layers unpacked", float64(p.Bytes)/1e6, float64(p.TotalBytes)/1e6, p.Layers, p.TotalLayers)
+	return fmt.Sprintf("%.1f of %.1f MB downloaded, %d of %d layers unpacked",
+		float64(p.Bytes)/1e6, float64(p.TotalBytes)/1e6, p.Layers, p.TotalLayers)
 }
 
-// Pull returns the image of a name like "redis", "registry.example/team/app:1.2" or "app@sha256:…", unpacked. It asks the mirrors and the
-// registry if the policy says so, but never for a name that was imported. Calls share their downloads from one registry.
+// Pull returns the image of a name like "redis", "registry.example/team/app:1.2" or "app@sha256:…", unpacked. It asks
+// the mirrors and the registry if the policy says so, but never for a name that was imported. Calls share their
+// downloads from one registry.
 //
-// A connection that brings less than 10 KB in 30 seconds is replaced. Pull gives up after five attempts at a layer without progress, or
-// three at a manifest, which takes seconds if the registry is down. Then, or if ctx ends, what has arrived stays for the next call: for
-// an hour, unless room is short.
+// A connection that brings less than 10 KB in 30 seconds is replaced. Pull gives up after five attempts at a layer
+// without progress, or three at a manifest, which takes seconds if the registry is down. Then, or if ctx ends, what has
+// arrived stays for the next call: for an hour, unless room is short.
 //
-// Errors: ErrNotFound, ErrDenied, ErrPlatform, ErrInvalid, ErrTooLarge, ErrDiskFull, *clusterparts.FieldError, ctx's, and the network's.
+// Errors: ErrNotFound, ErrDenied, ErrPlatform, ErrInvalid, ErrTooLarge, ErrDiskFull, *clusterparts.FieldError, ctx's,
+// and the network's.
 func (s *Store) Pull(ctx context.Context, name string, o PullOptions) (img Image, err error) {
 	parsed, err := parseName(name)
 	if !slices.Contains([]Policy{"", IfNotPresent, Always, Never}, o.Policy) {
@@ -122,7 +126,9 @@ func (p *pull) usePresent(ctx context.Context, r *record) (Image, error) {
 func (p *pull) askMirrorsAndRegistry(ctx context.Context) (img Image, err error) {
 	endpoints := p.cfg.endpoints(p.name)
 	if peers := p.peers.Load(); peers != nil && peers.Registry == p.name.registry {
-		endpoints = []endpoint{{host: peers.Registry, repository: p.name.repository, isPlain: true, transport: peers.Transport}}
+		endpoints = []endpoint{
+			{host: peers.Registry, repository: p.name.repository, isPlain: true, transport: peers.Transport},
+		}
 	}
 	for _, at := range endpoints {
 		img, err = p.askWithEachCredential(ctx, at)

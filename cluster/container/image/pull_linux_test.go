@@ -22,14 +22,36 @@ func TestPullUnpacksEachCompression(t *testing.T) {
 	inWorld(t, "16m", func(w *world) {
 		a, b, c := tarOf(file("a", "gzip")), tarOf(file("b", "zstd")), tarOf(file("c", "plain"))
 		d := newDraft(a).addLayer(b, zstdPacked(b)).addLayer(c, c)
-		d.config.Config = oci.ImageConfig{Entrypoint: []string{"/app"}, Cmd: []string{"-v"}, Env: []string{"A=1"}, User: "7:8", WorkingDir: "/w",
-			StopSignal: "SIGQUIT", Volumes: map[string]struct{}{"/z": {}, "/data": {}}, Labels: map[string]string{"k": "v"}}
+		d.config.Config = oci.ImageConfig{
+			Entrypoint: []string{"/app"},
+			Cmd:        []string{"-v"},
+			Env:        []string{"A=1"},
+			User:       "7:8",
+			WorkingDir: "/w",
+			StopSignal: "SIGQUIT",
+			Volumes:    map[string]struct{}{"/z": {}, "/data": {}},
+			Labels:     map[string]string{"k": "v"},
+		}
 		manifest := w.addRegistry("registry-1.docker.io").push("library/app:latest", d)
 		img := w.pull(w.open(image.Config{}), "app", plainly)
 		wantTree(w, img, "a -rw-r--r-- gzip", "b -rw-r--r-- zstd", "c -rw-r--r-- plain")
-		want := image.Image{Name: "docker.io/library/app:latest", Digest: manifest.Digest.String(), ID: d.manifest.Config.Digest.String(),
-			Layers: img.Layers, UserXattr: isUserNamespace(), Bytes: img.Bytes, LastUsed: time.Now(), Entrypoint: []string{"/app"}, Cmd: []string{"-v"}, Env: []string{"A=1"},
-			User: "7:8", WorkingDir: "/w", StopSignal: "SIGQUIT", Volumes: []string{"/data", "/z"}, Labels: map[string]string{"k": "v"}}
+		want := image.Image{
+			Name:       "docker.io/library/app:latest",
+			Digest:     manifest.Digest.String(),
+			ID:         d.manifest.Config.Digest.String(),
+			Layers:     img.Layers,
+			UserXattr:  isUserNamespace(),
+			Bytes:      img.Bytes,
+			LastUsed:   time.Now(),
+			Entrypoint: []string{"/app"},
+			Cmd:        []string{"-v"},
+			Env:        []string{"A=1"},
+			User:       "7:8",
+			WorkingDir: "/w",
+			StopSignal: "SIGQUIT",
+			Volumes:    []string{"/data", "/z"},
+			Labels:     map[string]string{"k": "v"},
+		}
 		if !reflect.DeepEqual(img, want) || img.Bytes < 3*4096 {
 			w.Errorf("got %+v\nwant %+v", img, want)
 		}
@@ -45,7 +67,11 @@ func TestPolicies(t *testing.T) {
 		w.pull(s, "origin.test/app:1", plainly)
 		w.origin.takeRequests()
 
-		for _, name := range []string{"origin.test/app:1", "origin.test/app@" + first.Digest.String(), "origin.test/app:other@" + first.Digest.String()} {
+		for _, name := range []string{
+			"origin.test/app:1",
+			"origin.test/app@" + first.Digest.String(),
+			"origin.test/app:other@" + first.Digest.String(),
+		} {
 			wantSaying(w, w.pull(s, name, plainly), "first")
 			wantSaying(w, w.pull(s, name, never), "first")
 		}
@@ -59,7 +85,8 @@ func TestPolicies(t *testing.T) {
 		wantSaying(w, w.pull(s, "origin.test/app@"+first.Digest.String(), plainly), "first")
 
 		w.origin.set("app/manifests/1", nil)
-		wantError(w, w.pullError(s, "origin.test/app:1", always), image.ErrNotFound, "origin.test/app:1", "404", "no such?thing")
+		wantError(w, w.pullError(s, "origin.test/app:1", always), image.ErrNotFound, "origin.test/app:1", "404",
+			"no such?thing")
 		wantError(w, w.pullError(s, "origin.test/other@"+first.Digest.String(), plainly), image.ErrNotFound)
 		if got := s.Stats(); got.Pulls != 6 || got.FailedPulls != 2 || got.Images != 2 {
 			w.Errorf("%+v", got)
@@ -68,10 +95,19 @@ func TestPolicies(t *testing.T) {
 }
 
 func TestPlatformIsChosen(t *testing.T) {
-	for platform, want := range map[string]string{"linux/amd64": "amd64", "linux/arm64": "arm64v8", "linux/arm/v7": "armv7", "linux/arm/v6": "armv5", "linux/s390x": ""} {
+	for platform, want := range map[string]string{
+		"linux/amd64":  "amd64",
+		"linux/arm64":  "arm64v8",
+		"linux/arm/v7": "armv7",
+		"linux/arm/v6": "armv5",
+		"linux/s390x":  "",
+	} {
 		inWorld(t, "16m", func(w *world) {
 			var manifests []oci.Descriptor
-			for _, text := range []string{"unknown/unknown/", "windows/amd64/", "linux/386/", "linux/arm/v5", "linux/arm/v7", "linux/arm64/v8", "linux/amd64/"} {
+			for _, text := range []string{
+				"unknown/unknown/", "windows/amd64/", "linux/386/", "linux/arm/v5", "linux/arm/v7", "linux/arm64/v8",
+				"linux/amd64/",
+			} {
 				p := strings.Split(text, "/")
 				d := saying(p[1] + p[2])
 				d.config.Platform = oci.Platform{OS: p[0], Architecture: p[1], Variant: p[2]}
@@ -80,13 +116,18 @@ func TestPlatformIsChosen(t *testing.T) {
 				manifests = append(manifests, m)
 			}
 			inner := indexOf(manifests...)
-			outer := indexOf(oci.Descriptor{MediaType: oci.MediaTypeImageIndex, Digest: newDraft().addBlob("", inner).Digest, Size: int64(len(inner))})
+			outer := indexOf(oci.Descriptor{
+				MediaType: oci.MediaTypeImageIndex,
+				Digest:    newDraft().addBlob("", inner).Digest,
+				Size:      int64(len(inner)),
+			})
 			w.origin.pushManifest("app:inner", inner)
 			w.origin.pushManifest("app:1", outer)
 			s := w.open(image.Config{Platform: platform})
 			wantError(w, w.pullError(s, "origin.test/app:windowsamd64", plainly), image.ErrPlatform, "windows/amd64")
 			if want == "" {
-				wantError(w, w.pullError(s, "origin.test/app:1", plainly), image.ErrPlatform, "wanted linux/s390x", "linux/arm/v7")
+				wantError(w, w.pullError(s, "origin.test/app:1", plainly), image.ErrPlatform, "wanted linux/s390x",
+					"linux/arm/v7")
 				return
 			}
 			s.Close()
@@ -135,7 +176,8 @@ func TestMirrorsComeFirstAndMayFail(t *testing.T) {
 func TestHabitsOfRegistriesAndBuilders(t *testing.T) {
 	inWorld(t, "16m", func(w *world) {
 		d, s := saying("x"), w.open(image.Config{Platform: "linux/riscv64"})
-		d.manifest.Config.MediaType, d.config.Architecture = "application/octet-stream", "amd64" // an old Docker; a cross build
+		// An old Docker; a cross build.
+		d.manifest.Config.MediaType, d.config.Architecture = "application/octet-stream", "amd64"
 		m := w.origin.push("app:0", d)
 		m.Platform = &oci.Platform{OS: "linux", Architecture: "riscv64"}
 		w.origin.pushManifest("app:1", indexOf(m))
@@ -190,10 +232,14 @@ func TestPullGivesUpWithoutProgress(t *testing.T) {
 				text, s, start := noise(1, megabyte), w.open(image.Config{}), time.Now()
 				w.origin.push("app:1", saying(text))
 				w.origin.setIntercept(c.intercept)
-				if err := w.pullError(s, "origin.test/app:1", plainly); err == nil || !strings.Contains(err.Error(), c.says) || time.Since(start) > 5*time.Minute {
+				err := w.pullError(s, "origin.test/app:1", plainly)
+				if err == nil || !strings.Contains(err.Error(), c.says) || time.Since(start) > 5*time.Minute {
 					w.Fatalf("after %v: %v", time.Since(start), err)
 				}
-				w.origin.setIntercept(func(w http.ResponseWriter, r *http.Request) http.ResponseWriter { r.Header.Del("Range"); return w })
+				w.origin.setIntercept(func(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
+					r.Header.Del("Range")
+					return w
+				})
 				wantSaying(w, w.pull(s, "origin.test/app:1", plainly), text)
 			})
 		})
@@ -276,7 +322,9 @@ func TestProgress(t *testing.T) {
 		w.origin.push("app:1", newDraft(tarOf(file("small", "x")), tarOf(file("large", noise(1, megabyte)))))
 		w.origin.setIntercept(slowly(32<<10, 100*time.Millisecond))
 		var seen []image.Progress
-		w.pull(w.open(image.Config{}), "origin.test/app:1", image.PullOptions{Progress: func(p image.Progress) { seen = append(seen, p) }})
+		w.pull(w.open(image.Config{}), "origin.test/app:1", image.PullOptions{
+			Progress: func(p image.Progress) { seen = append(seen, p) },
+		})
 		if len(seen) < 5 || seen[2].String() != "0.5 of 1.0 MB downloaded, 1 of 2 layers unpacked" {
 			w.Fatalf("%v", seen)
 		}

@@ -26,7 +26,8 @@ const (
 	dockerHub     = "docker.io"
 	dockerHubHost = "registry-1.docker.io"
 
-	manifestTypes = oci.MediaTypeImageIndex + ", " + oci.MediaTypeImageManifest + ", " + dockerIndex + ", " + dockerManifest + ", */*"
+	manifestTypes = oci.MediaTypeImageIndex + ", " + oci.MediaTypeImageManifest + ", " + dockerIndex + ", " +
+		dockerManifest + ", */*"
 )
 
 // endpoint is a place that may have an image.
@@ -45,9 +46,19 @@ func (s *settings) endpoints(name imageName) (list []endpoint) {
 	}
 	for _, u := range mirrors {
 		below := strings.TrimPrefix(strings.TrimPrefix(u.Path+"/", "/v2/"), "/")
-		list = append(list, endpoint{u.Host, strings.TrimPrefix(path.Join(below, name.repository), "/"), u.Scheme == "http", name.registry, nil})
+		list = append(list, endpoint{
+			u.Host,
+			strings.TrimPrefix(path.Join(below, name.repository), "/"),
+			u.Scheme == "http",
+			name.registry,
+			nil,
+		})
 	}
-	origin := endpoint{host: name.registry, repository: name.repository, isPlain: slices.Contains(s.PlainHTTP, name.registry)}
+	origin := endpoint{
+		host:       name.registry,
+		repository: name.repository,
+		isPlain:    slices.Contains(s.PlainHTTP, name.registry),
+	}
 	if origin.host == dockerHub {
 		origin.host = dockerHubHost
 	}
@@ -75,8 +86,11 @@ func (s *Store) openRepository(at endpoint, login auth.CredentialFunc) *reposito
 		transport, peers = at.transport, nil
 	}
 	return &repository{endpoint: at, store: s, peers: peers, client: &auth.Client{
-		Client: &http.Client{Transport: transport}, Credential: login, Cache: auth.NewSingleContextCache(), ClientID: "clusterparts",
-		Header: http.Header{"User-Agent": {"clusterparts"}},
+		Client:     &http.Client{Transport: transport},
+		Credential: login,
+		Cache:      auth.NewSingleContextCache(),
+		ClientID:   "clusterparts",
+		Header:     http.Header{"User-Agent": {"clusterparts"}},
 	}}
 }
 
@@ -123,7 +137,10 @@ func (r *repository) explain(err error) error {
 	}
 	switch {
 	case errors.Is(err, auth.ErrBasicCredentialNotFound):
-		return fmt.Errorf("%w: %s wants credentials, and neither the caller's nor Config.DockerConfig have any for this image", ErrDenied, r.host)
+		return fmt.Errorf(
+			"%w: %s wants credentials, and neither the caller's nor Config.DockerConfig have any for this image",
+			ErrDenied, r.host,
+		)
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		return fmt.Errorf("%s: %w; Config.Transport sets whom to trust", r.host, err)
 	case errors.Is(err, http.ErrSchemeMismatch):
@@ -190,7 +207,8 @@ func (r *repository) readNamedManifest(ctx context.Context, name imageName) (dig
 	if err != nil || name.digest == "" {
 		return digest.FromBytes(data), data, err
 	}
-	return name.digest, data, checkBytes(oci.Descriptor{Digest: name.digest}, 0, name.digest.Algorithm().FromBytes(data))
+	return name.digest, data, checkBytes(oci.Descriptor{Digest: name.digest}, 0,
+		name.digest.Algorithm().FromBytes(data))
 }
 
 func (r *repository) readDocument(ctx context.Context, d oci.Descriptor, isManifest bool) ([]byte, error) {

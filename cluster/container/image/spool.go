@@ -63,7 +63,12 @@ func (sp *spool) addJSON(value any) (oci.Descriptor, error) {
 
 func (sp *spool) addManifest(config oci.Descriptor, layers []oci.Descriptor) (oci.Descriptor, error) {
 	config.MediaType = oci.MediaTypeImageConfig
-	return sp.addJSON(oci.Manifest{Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: oci.MediaTypeImageManifest, Config: config, Layers: layers})
+	return sp.addJSON(oci.Manifest{
+		Versioned: specs.Versioned{SchemaVersion: 2},
+		MediaType: oci.MediaTypeImageManifest,
+		Config:    config,
+		Layers:    layers,
+	})
 }
 
 func (sp *spool) find(d oci.Descriptor) (string, error) {

@@ -49,10 +49,11 @@ type Stats struct {
 	Collected   uint64 // names that were removed to make room
 }
 
-// Open opens the store in a directory, or makes one. It forgets an image whose record or manifest is damaged, and logs that.
+// Open opens the store in a directory, or makes one. It forgets an image whose record or manifest is damaged, and logs
+// that.
 //
-// Errors: *clusterparts.FieldError, ErrLocked, ErrVersion, ErrDiskFull; os.ErrPermission if the process is not root, at least of a user
-// namespace; errors.ErrUnsupported on other systems than Linux.
+// Errors: *clusterparts.FieldError, ErrLocked, ErrVersion, ErrDiskFull; os.ErrPermission if the process is not root, at
+// least of a user namespace; errors.ErrUnsupported on other systems than Linux.
 func Open(config Config) (*Store, error) {
 	cfg, err := config.check()
 	if err != nil {
@@ -73,9 +74,16 @@ func Open(config Config) (*Store, error) {
 		return nil, callError("opening "+cfg.Dir, err)
 	}
 	if cfg.Transport == nil {
-		s.ownTransport = &http.Transport{Proxy: http.ProxyFromEnvironment, ForceAttemptHTTP2: true, IdleConnTimeout: 30 * time.Second,
-			TLSHandshakeTimeout: stallTime, MaxIdleConnsPerHost: parallelDownloads, MaxResponseHeaderBytes: 64 << 10,
-			HTTP2: &http.HTTP2Config{SendPingTimeout: stallTime / 2, PingTimeout: stallTime / 3}} // or a new request would reuse a dead connection
+		// Or a new request would reuse a dead connection.
+		s.ownTransport = &http.Transport{
+			Proxy:                  http.ProxyFromEnvironment,
+			ForceAttemptHTTP2:      true,
+			IdleConnTimeout:        30 * time.Second,
+			TLSHandshakeTimeout:    stallTime,
+			MaxIdleConnsPerHost:    parallelDownloads,
+			MaxResponseHeaderBytes: 64 << 10,
+			HTTP2:                  &http.HTTP2Config{SendPingTimeout: stallTime / 2, PingTimeout: stallTime / 3},
+		}
 		s.cfg.Transport = s.ownTransport
 	}
 	s.registryAccess = blobshare.To(sharedStore{s})
@@ -109,7 +117,10 @@ func (s *Store) Err() error { return context.Cause(s.life) }
 // Stats returns a copy of the store's figures.
 func (s *Store) Stats() Stats {
 	stats := s.catalog.stats()
-	stats.Pulls, stats.FailedPulls, stats.Downloaded, stats.Collected = s.pulls.Load(), s.failedPulls.Load(), s.downloaded.Load(), s.collected.Load()
+	stats.Pulls = s.pulls.Load()
+	stats.FailedPulls = s.failedPulls.Load()
+	stats.Downloaded = s.downloaded.Load()
+	stats.Collected = s.collected.Load()
 	return stats
 }
 
@@ -142,7 +153,8 @@ func (s *Store) call(ctx context.Context, doing string, body func(context.Contex
 
 func callError(doing string, err error) error {
 	if storedir.IsDiskFull(err) && !errors.Is(err, ErrDiskFull) {
-		err = fmt.Errorf("%w: the store's file system is out of blocks or inodes", ErrDiskFull) // which file it was is of no use
+		// Which file it was is of no use.
+		err = fmt.Errorf("%w: the store's file system is out of blocks or inodes", ErrDiskFull)
 	}
 	return fmt.Errorf("image: %s: %w", doing, err)
 }
@@ -150,7 +162,8 @@ func callError(doing string, err error) error {
 // List returns the images by name, in the order of their names.
 func (s *Store) List() []Image { return s.catalog.list() }
 
-// Remove forgets a name, and deletes the files that no other name and no lease needs. Errors: ErrNotFound, *clusterparts.FieldError.
+// Remove forgets a name, and deletes the files that no other name and no lease needs. Errors: ErrNotFound,
+// *clusterparts.FieldError.
 func (s *Store) Remove(ctx context.Context, name string) error {
 	parsed, err := parseName(name)
 	if err != nil {
@@ -162,14 +175,17 @@ func (s *Store) Remove(ctx context.Context, name string) error {
 	})
 }
 
-// Release ends a lease on all its images; one that does not exist is no error. Their files stay until they are collected.
-// Errors: *clusterparts.FieldError.
+// Release ends a lease on all its images; one that does not exist is no error. Their files stay until they are
+// collected. Errors: *clusterparts.FieldError.
 func (s *Store) Release(lease string) error {
 	if err := checkLease("image", "lease", lease); err != nil {
 		return err
 	}
-	return s.call(context.Background(), "releasing "+lease, func(context.Context) error { return s.catalog.release(lease) })
+	return s.call(context.Background(), "releasing "+lease, func(context.Context) error {
+		return s.catalog.release(lease)
+	})
 }
 
-// Leases returns the leases in order, so that a program that has been started again can release those of containers that are gone.
+// Leases returns the leases in order, so that a program that has been started again can release those of containers
+// that are gone.
 func (s *Store) Leases() []string { return s.catalog.leaseNames() }

@@ -29,16 +29,30 @@ func TestBadArguments(t *testing.T) {
 		_, err := image.Open(image.Config{})
 		wantField(w, err, "Dir")
 		for path, cfg := range map[string]image.Config{
-			"Platform": {Platform: "windows/amd64"}, "MaxImageBytes": {MaxImageBytes: -1}, "MaxExpansion": {MaxExpansion: -2},
-			"CollectFrom": {CollectFrom: 101}, "CollectTo": {CollectTo: 90}, "PlainHTTP[0]": {PlainHTTP: []string{"http://r.test"}},
-			`Mirrors["hub"]`: {Mirrors: map[string][]string{"hub": nil}}, `Mirrors["*"][0]`: {Mirrors: map[string][]string{"*": {"https://a:b@m.test"}}},
+			"Platform":        {Platform: "windows/amd64"},
+			"MaxImageBytes":   {MaxImageBytes: -1},
+			"MaxExpansion":    {MaxExpansion: -2},
+			"CollectFrom":     {CollectFrom: 101},
+			"CollectTo":       {CollectTo: 90},
+			"PlainHTTP[0]":    {PlainHTTP: []string{"http://r.test"}},
+			`Mirrors["hub"]`:  {Mirrors: map[string][]string{"hub": nil}},
+			`Mirrors["*"][0]`: {Mirrors: map[string][]string{"*": {"https://a:b@m.test"}}},
 		} {
 			cfg.Dir = w.dir
 			_, err := image.Open(cfg)
 			wantField(w, err, path)
 		}
 		s := w.open(image.Config{})
-		for _, name := range []string{"", "App", "app:", "app@sha256:12", "https://origin.test/app", "origin.test/../app", " app", strings.Repeat("a", megabyte)} {
+		for _, name := range []string{
+			"",
+			"App",
+			"app:",
+			"app@sha256:12",
+			"https://origin.test/app",
+			"origin.test/../app",
+			" app",
+			strings.Repeat("a", megabyte),
+		} {
 			wantField(w, w.pullError(s, name, plainly), "name")
 			wantField(w, s.Remove(w.Context(), name), "name")
 		}
@@ -57,12 +71,19 @@ func TestOpenAndClose(t *testing.T) {
 		wantError(w, err, image.ErrLocked)
 		_, err = image.Open(image.Config{Dir: w.disk})
 		wantField(w, err, "Dir")
-		withRoot(w, w.unpack(s, tarOf()), func(root string) { _, err = image.Open(image.Config{Dir: root + "/images"}) })
+		withRoot(w, w.unpack(s, tarOf()), func(root string) {
+			_, err = image.Open(image.Config{Dir: root + "/images"})
+		})
 		wantField(w, err, "Dir")
 
 		check(errors.Join(s.Err(), s.Close(), s.Close()))
 		<-s.Done()
-		for _, err := range []error{s.Err(), w.pullError(s, "origin.test/app:1", plainly), s.Remove(w.Context(), "origin.test/app:1"), s.Release("a")} {
+		for _, err := range []error{
+			s.Err(),
+			w.pullError(s, "origin.test/app:1", plainly),
+			s.Remove(w.Context(), "origin.test/app:1"),
+			s.Release("a"),
+		} {
 			wantError(w, err, clusterparts.ErrClosed)
 		}
 		if !isUserNamespace() {
@@ -160,7 +181,10 @@ func TestLongestUnusedImagesAreCollected(t *testing.T) {
 }
 
 func TestPullMakesRoom(t *testing.T) {
-	for name, text := range map[string]string{"for what is packed": noise(1, 2*megabyte), "for what is unpacked": strings.Repeat("x", 4*megabyte-megabyte/4)} {
+	for name, text := range map[string]string{
+		"for what is packed":   noise(1, 2*megabyte),
+		"for what is unpacked": strings.Repeat("x", 4*megabyte-megabyte/4),
+	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, "8m", func(w *world) {
 				s := w.open(image.Config{CollectFrom: 100})
@@ -182,7 +206,8 @@ func TestImageThatCannotFitCostsNoOther(t *testing.T) {
 		w.origin.push("large:1", saying(noise(1, 2*megabyte)))
 		wantError(w, w.pullError(s, "origin.test/large:1", plainly), image.ErrDiskFull, "at most")
 		w.wantNames(s, "a:1", "b:1")
-		must(s.Import(w.Context(), layoutOf(saying(noise(1, megabyte*2/3)), "origin.test/fits:1"), image.ImportOptions{}))
+		must(s.Import(w.Context(), layoutOf(saying(noise(1, megabyte*2/3)), "origin.test/fits:1"),
+			image.ImportOptions{}))
 		w.wantNames(s, "b:1", "fits:1")
 	})
 }
@@ -193,9 +218,11 @@ func TestDiskFillsAtEachStepOfAPull(t *testing.T) {
 		w.origin.push("kept:1", saying("kept"))
 		w.pull(s, "origin.test/kept:1", image.PullOptions{Lease: "pod"})
 		before := storedFiles(w.dir)
-		w.origin.push("app:1", newDraft(tarOf(file("a", noise(1, 20_000))), tarOf(file("b", strings.Repeat("b", 20_000)), hardLink("c", "a"))))
+		w.origin.push("app:1", newDraft(tarOf(file("a", noise(1, 20_000))),
+			tarOf(file("b", strings.Repeat("b", 20_000)), hardLink("c", "a"))))
 		w.fill("filler", megabyte)
-		w.pull(s, "origin.test/kept:1", image.PullOptions{Policy: image.Always, Lease: "other"}) // that works on a full disk
+		// That works on a full disk.
+		w.pull(s, "origin.test/kept:1", image.PullOptions{Policy: image.Always, Lease: "other"})
 		check(s.Release("other"))
 		for failures := 0; ; failures++ {
 			err := w.pullError(s, "origin.test/app:1", plainly)
@@ -271,7 +298,8 @@ func TestLeftoversGiveWayAtOnce(t *testing.T) {
 func TestLeftoversGoEvenIfTheProgramRunsBriefly(t *testing.T) {
 	inWorld(t, "16m", func(w *world) {
 		w.open(image.Config{}).Close()
-		check(errors.Join(os.WriteFile(w.dir+"/partial/x", nil, 0o600), os.Chtimes(w.dir+"/partial/x", time.Time{}, time.Now().Add(-2*time.Hour))))
+		check(errors.Join(os.WriteFile(w.dir+"/partial/x", nil, 0o600),
+			os.Chtimes(w.dir+"/partial/x", time.Time{}, time.Now().Add(-2*time.Hour))))
 		w.open(image.Config{})
 		synctest.Wait()
 		wantEmpty(w, w.dir)
@@ -327,7 +355,8 @@ func TestFormat1Opens(t *testing.T) {
 		wantSaying(w, img, "private")
 		w.wantRequests(w.origin)
 		// Containers that outlive an upgrade have their layers mounted from here.
-		if got := filepath.Base(filepath.Dir(img.Layers[0])); !isUserNamespace() && got != "bncdBTvna8WPJguLq_CFww" || !slices.Equal(s.Leases(), []string{"pod"}) {
+		got := filepath.Base(filepath.Dir(img.Layers[0]))
+		if !isUserNamespace() && got != "bncdBTvna8WPJguLq_CFww" || !slices.Equal(s.Leases(), []string{"pod"}) {
 			w.Errorf("the layer is in %s; leases: %q", got, s.Leases())
 		}
 	})

@@ -16,8 +16,11 @@ func decompress(r io.Reader) (io.ReadCloser, error) {
 	switch magic, _ := buffered.Peek(4); {
 	case bytes.HasPrefix(magic, []byte{0x1f, 0x8b}):
 		return gzip.NewReader(buffered)
-	case string(magic) == "\x28\xb5\x2f\xfd" || len(magic) == 4 && magic[0]&0xf0 == 0x50 && string(magic[1:]) == "\x2a\x4d\x18": // or a frame to skip
-		d, err := zstd.NewReader(buffered, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(128<<20)) // the limit of zstd(1)
+	case string(magic) == "\x28\xb5\x2f\xfd" ||
+		len(magic) == 4 && magic[0]&0xf0 == 0x50 && string(magic[1:]) == "\x2a\x4d\x18":
+		// Or a frame to skip.
+		// The limit of zstd(1).
+		d, err := zstd.NewReader(buffered, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(128<<20))
 		if err != nil {
 			return nil, err
 		}
@@ -50,7 +53,10 @@ func (s *settings) unpackAllowance(verified, packed int64) allowance {
 	if limit := s.expansionLimit(verified); limit < s.MaxImageBytes-packed {
 		return allowance{limit, tooLargef("%d bytes unpack to more than %d; see Config.MaxExpansion", verified, limit)}
 	}
-	return allowance{s.MaxImageBytes - packed, tooLargef("it takes more than the %d bytes of Config.MaxImageBytes", s.MaxImageBytes)}
+	return allowance{
+		s.MaxImageBytes - packed,
+		tooLargef("it takes more than the %d bytes of Config.MaxImageBytes", s.MaxImageBytes),
+	}
 }
 
 func (a *allowance) take(bytes int64) error {

@@ -11,7 +11,9 @@ import (
 
 func readIDMaps() (idMaps, error) {
 	if os.Geteuid() != 0 {
-		return idMaps{}, fmt.Errorf("%w: unpacking needs root, or the root of a user namespace (unshare --map-root-user)", os.ErrPermission)
+		return idMaps{}, fmt.Errorf(
+			"%w: unpacking needs root, or the root of a user namespace (unshare --map-root-user)", os.ErrPermission,
+		)
 	}
 	var texts [2]string
 	for i, path := range []string{"/proc/self/uid_map", "/proc/self/gid_map"} {

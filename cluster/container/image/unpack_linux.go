@@ -21,7 +21,8 @@ import (
 
 var errNeedsLowerLayers = errors.New("the layer cannot be unpacked alone")
 
-// unpacker writes one layer. containerd's archive package keeps its files below the root; this adds limits, and the form that overlayfs reads.
+// unpacker writes one layer. containerd's archive package keeps its files below the root; this adds limits, and the
+// form that overlayfs reads.
 type unpacker struct {
 	layer
 	blobFile string
@@ -31,10 +32,19 @@ type unpacker struct {
 	left     allowance
 }
 
-// unpackLayer unpacks the last of the layers, and returns the room that it takes. After an error its directory is half made.
-func unpackLayer(ctx context.Context, dir directory, layers []layer, owners idMaps, left allowance) (bytes int64, err error) {
+// unpackLayer unpacks the last of the layers, and returns the room that it takes. After an error its directory is half
+// made.
+func unpackLayer(
+	ctx context.Context, dir directory, layers []layer, owners idMaps, left allowance,
+) (bytes int64, err error) {
 	l := layers[len(layers)-1]
-	u := &unpacker{layer: l, blobFile: dir.abs(blobPath(l.blob.Digest)), root: dir.abs(l.dir + "/fs"), owners: owners, left: left}
+	u := &unpacker{
+		layer:    l,
+		blobFile: dir.abs(blobPath(l.blob.Digest)),
+		root:     dir.abs(l.dir + "/fs"),
+		owners:   owners,
+		left:     left,
+	}
 	for _, below := range layers[:len(layers)-1] {
 		u.lower = append(u.lower, dir.abs(below.dir+"/fs"))
 	}
@@ -60,7 +70,8 @@ func (u *unpacker) unpackAlone(ctx context.Context) (int64, error) {
 	err := overlay.OnThread(func() error {
 		err := u.apply(ctx, u.root, archive.WithParents(parents), archive.WithConvertWhiteout(marks.convert))
 		// Above all, a hard link to a file of a lower layer does not find it.
-		if len(u.lower) > 0 && (errors.Is(err, errNeedsLowerLayers) || errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR)) {
+		if len(u.lower) > 0 && (errors.Is(err, errNeedsLowerLayers) || errors.Is(err, unix.ENOENT) ||
+			errors.Is(err, unix.ENOTDIR)) {
 			return errNeedsLowerLayers
 		}
 		return blameLayer(err, u.root)
@@ -93,7 +104,8 @@ func (u *unpacker) unpackOnOverlay(ctx context.Context) (int64, error) {
 func blameLayer(err error, root string) error {
 	ofMachine := []error{unix.EIO, unix.EPERM, unix.EACCES, unix.EROFS, unix.EMFILE, unix.ENFILE, unix.ENOMEM}
 	isLinkToDirectory := errors.As(err, new(*os.LinkError)) && errors.Is(err, unix.EPERM)
-	if err == nil || isFinal(err) || !isLinkToDirectory && slices.ContainsFunc(ofMachine, func(e error) bool { return errors.Is(err, e) }) {
+	if err == nil || isFinal(err) ||
+		!isLinkToDirectory && slices.ContainsFunc(ofMachine, func(e error) bool { return errors.Is(err, e) }) {
 		return err
 	}
 	return invalidf("%s", strings.ReplaceAll(err.Error(), root, ""))
@@ -115,7 +127,9 @@ func (u *unpacker) apply(ctx context.Context, root string, options ...archive.Ap
 	stream := contextReader{ctx, io.TeeReader(plain, io.MultiWriter(&streamLeft, digester.Hash()))}
 	// The library would warn the program's global logger of attributes that it drops.
 	quiet := log.WithLogger(ctx, logrus.NewEntry(&logrus.Logger{Level: logrus.PanicLevel}))
-	if _, err := archive.Apply(quiet, root, stream, append(options, archive.WithFilter(newEntryFilter(u.owners, u.left).admit))...); err != nil {
+	_, err = archive.Apply(quiet, root, stream,
+		append(options, archive.WithFilter(newEntryFilter(u.owners, u.left).admit))...)
+	if err != nil {
 		return err
 	}
 	if _, err := io.Copy(io.Discard, stream); err != nil {

@@ -52,8 +52,15 @@ func TestLayersStack(t *testing.T) {
 		"one layer twice": {[][]entry{{file(".wh.f", "")}, base}, []string{"d drwxr-x---", "d/old -rw-r--r-- 1", "f -rw-r--r-- 1"}},
 		"implied directories": {[][]entry{{file("/d/e/g", "2"), file("./.wh.f", "")}},
 			[]string{"d drwxr-x---", "d/e drwxr-xr-x", "d/e/g -rw-r--r-- 2", "d/old -rw-r--r-- 1"}},
-		"device": {[][]entry{{file(".wh.d", ""), {Header: tar.Header{Typeflag: tar.TypeBlock, Name: "disk", Mode: 0o666, Devmajor: 8}}}},
-			[]string{"f -rw-r--r-- 1"}},
+		"device": {
+			[][]entry{
+				{
+					file(".wh.d", ""),
+					{Header: tar.Header{Typeflag: tar.TypeBlock, Name: "disk", Mode: 0o666, Devmajor: 8}},
+				},
+			},
+			[]string{"f -rw-r--r-- 1"},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			defer unix.Umask(unix.Umask(0o077))
@@ -62,7 +69,8 @@ func TestLayersStack(t *testing.T) {
 				s, alone, onOverlay := w.open(image.Config{}), [][]byte{tarOf(base...)}, [][]byte{tarOf(base...)}
 				for _, entries := range c.above {
 					alone = append(alone, tarOf(entries...))
-					onOverlay = append(onOverlay, tarOf(file("x", "")), tarOf(append([]entry{hardLink("y", "x")}, entries...)...))
+					onOverlay = append(onOverlay, tarOf(file("x", "")),
+						tarOf(append([]entry{hardLink("y", "x")}, entries...)...))
 				}
 				wantTree(w, w.unpack(s, alone...), c.want...)
 				wantTree(w, w.unpack(s, append(onOverlay, tarOf(file(".wh.x", ""), file(".wh.y", "")))...), c.want...)
@@ -79,7 +87,11 @@ func TestOwnersAndAttributes(t *testing.T) {
 	inWorld(t, "16m", func(w *world) {
 		home, tool := dir("home", 0o700), file("home/tool", "x")
 		home.Uid, home.Gid, tool.Uid, tool.Mode = 999, 998, 5, 0o4755
-		tool.PAXRecords = map[string]string{"SCHILY.xattr.user.note": "x", "SCHILY.xattr.user.overlay.redirect": "/y", "SCHILY.xattr.trusted.overlay.redirect": "/y"}
+		tool.PAXRecords = map[string]string{
+			"SCHILY.xattr.user.note":                "x",
+			"SCHILY.xattr.user.overlay.redirect":    "/y",
+			"SCHILY.xattr.trusted.overlay.redirect": "/y",
+		}
 		img := w.unpack(w.open(image.Config{}), tarOf(home), tarOf(tool))
 		if isUserNamespace() {
 			wantTree(w, img, "home drwx------", "home/tool urwxr-xr-x x")
@@ -114,7 +126,9 @@ func Test128Layers(t *testing.T) {
 func randomLayer(random *rand.Rand, tree map[string]byte) []byte {
 	var entries []entry
 	pick := func(kind byte) string {
-		paths := slices.DeleteFunc(slices.Sorted(maps.Keys(tree)), func(p string) bool { return kind != 0 && tree[p] != kind })
+		paths := slices.DeleteFunc(slices.Sorted(maps.Keys(tree)), func(p string) bool {
+			return kind != 0 && tree[p] != kind
+		})
 		return append(paths, "")[random.IntN(len(paths)+1)]
 	}
 	empty := func(dir string) {
@@ -133,7 +147,13 @@ func randomLayer(random *rand.Rand, tree map[string]byte) []byte {
 	written := map[string]bool{} // a layer has each path once
 	for range random.IntN(8) {
 		p, target := path.Join(pick(tar.TypeDir), string(rune('a'+random.IntN(3)))), pick(tar.TypeReg)
-		e := []entry{dir(p, 0o700+random.Int64N(0o100)), dir(p, 0o755), file(p, fmt.Sprint(random.IntN(100))), symlink(p, "/a"), hardLink(p, target)}[random.IntN(5)]
+		e := []entry{
+			dir(p, 0o700+random.Int64N(0o100)),
+			dir(p, 0o755),
+			file(p, fmt.Sprint(random.IntN(100))),
+			symlink(p, "/a"),
+			hardLink(p, target),
+		}[random.IntN(5)]
 		if written[p] || e.Typeflag == tar.TypeLink && (target == "" || strings.HasPrefix(target+"/", p+"/")) {
 			continue
 		}
@@ -176,13 +196,17 @@ func TestSymbolicLinksLeadNowhereOutside(t *testing.T) {
 		check(errors.Join(os.Mkdir(outside, 0o755), os.WriteFile(outside+"/old", []byte("kept"), 0o600)))
 		before := listTree(outside)
 		for _, target := range []string{outside, "../../../../outside"} {
-			for _, e := range []entry{file("up/new", "x"), file("up/old", "x"), file("up/.wh.old", ""), file("up/.wh..wh..opq", ""), dir("up/old", 0o777), hardLink("in", "up/old")} {
+			for _, e := range []entry{
+				file("up/new", "x"), file("up/old", "x"), file("up/.wh.old", ""), file("up/.wh..wh..opq", ""),
+				dir("up/old", 0o777), hardLink("in", "up/old"),
+			} {
 				for _, layers := range [][][]byte{
 					{tarOf(file("f", "")), tarOf(symlink("up", target), e)},
 					{tarOf(file("f", ""), symlink("up", target)), tarOf(hardLink("g", "f"), e)},
 				} {
 					w.origin.push("app:1", newDraft(layers...))
-					if err := w.pullError(s, "origin.test/app:1", always); err != nil && !errors.Is(err, image.ErrInvalid) || err == nil && e.Typeflag == tar.TypeLink {
+					err := w.pullError(s, "origin.test/app:1", always)
+					if err != nil && !errors.Is(err, image.ErrInvalid) || err == nil && e.Typeflag == tar.TypeLink {
 						w.Errorf("%s: %v", e.Name, err)
 					}
 					if after := listTree(outside); !slices.Equal(after, before) {
@@ -226,11 +250,17 @@ func TestOddImagesLeaveNothing(t *testing.T) {
 		"zeros after the end": {bomb(func() []byte { return make([]byte, 80*megabyte) }), image.ErrTooLarge, "MaxExpansion"},
 		"zeros beside claims": {func(r *registry) {
 			zeros := tarOf(file("z", strings.Repeat("\x00", 120*megabyte)))
-			d := newDraft(slices.Repeat([][]byte{good}, 10)...).addLayer(zeros, zstdPacked(zeros)).addLayer(nil, []byte(noise(2, megabyte)))
+			d := newDraft(slices.Repeat([][]byte{good}, 10)...).addLayer(zeros, zstdPacked(zeros)).addLayer(nil,
+				[]byte(noise(2, megabyte)))
 			r.push("app:1", d)
 		}, image.ErrTooLarge, "layer 11"},
-		"long attribute": {above(tarOf(entry{Header: tar.Header{Name: "x", PAXRecords: map[string]string{"SCHILY.xattr.user.a": noise(1, 8000)}}})),
-			image.ErrTooLarge, "extended attributes"},
+		"long attribute": {
+			above(tarOf(entry{
+				Header: tar.Header{Name: "x", PAXRecords: map[string]string{"SCHILY.xattr.user.a": noise(1, 8000)}},
+			})),
+			image.ErrTooLarge,
+			"extended attributes",
+		},
 		"129 layers":         {changed(func(d *draft) { d.manifest.Layers = slices.Repeat(d.manifest.Layers[:1], 129) }), image.ErrTooLarge, "129 layers"},
 		"a terabyte":         {changed(func(d *draft) { d.manifest.Layers[1].Size = 1 << 40 }), image.ErrTooLarge, "MaxImageBytes"},
 		"more than the disk": {changed(func(d *draft) { d.manifest.Layers[1].Size = 1 << 30 }), image.ErrDiskFull, "needs"},
@@ -272,7 +302,8 @@ func TestOddImagesLeaveNothing(t *testing.T) {
 				s := w.open(image.Config{})
 				err := w.pullError(s, "origin.test/app:1", plainly)
 				wantError(w, err, c.want, c.says)
-				if len(err.Error()) > 600 || strings.Contains(err.Error(), "\n") || strings.Contains(err.Error(), w.dir) {
+				if len(err.Error()) > 600 || strings.Contains(err.Error(), "\n") ||
+					strings.Contains(err.Error(), w.dir) {
 					w.Errorf("not fit for a status: %q", err)
 				}
 				wantEmpty(w, w.dir)
@@ -287,7 +318,8 @@ func TestOddImagesLeaveNothing(t *testing.T) {
 func TestImpliedDirectoriesCountTowardsTheSize(t *testing.T) {
 	inWorld(t, "16m", func(w *world) {
 		w.origin.push("app:1", newDraft(tarOf(file(strings.Repeat("d/", 1000)+"f", ""))))
-		wantError(w, w.pullError(w.open(image.Config{MaxImageBytes: megabyte}), "origin.test/app:1", plainly), image.ErrTooLarge, "MaxImageBytes")
+		wantError(w, w.pullError(w.open(image.Config{MaxImageBytes: megabyte}), "origin.test/app:1", plainly),
+			image.ErrTooLarge, "MaxImageBytes")
 		wantEmpty(w, w.dir)
 	})
 }

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A whiteout hides only what lies in lower layers, wherever it stands in its own. The methods that take a header get an entry's path
-// with its links resolved, and report whether the entry is to be written.
+// A whiteout hides only what lies in lower layers, wherever it stands in its own. The methods that take a header get an
+// entry's path with its links resolved, and report whether the entry is to be written.
 
 // writtenPaths is what a layer has written so far.
 type writtenPaths struct {
@@ -123,7 +123,8 @@ func (m *whiteoutMarker) leadsThroughLowerLink(path string) bool {
 	return false
 }
 
-// setOpaque is called for each directory at the end. Until then, a path that was noted may come to lead through a symbolic link.
+// setOpaque is called for each directory at the end. Until then, a path that was noted may come to lead through a
+// symbolic link.
 func (m *whiteoutMarker) setOpaque(dir string, owners idMaps) error {
 	attribute := owners.xattrClass() + "overlay.opaque"
 	if m.opaque[dir] {

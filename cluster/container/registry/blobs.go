@@ -33,7 +33,9 @@ func without(list []string, name string) []string {
 }
 
 // storeBlob makes this node a holder of a blob, and adds it to a repository unless that is "".
-func (r *Registry) storeBlob(ctx context.Context, repository string, id digest.Digest, body io.Reader, maxBytes int64) error {
+func (r *Registry) storeBlob(
+	ctx context.Context, repository string, id digest.Digest, body io.Reader, maxBytes int64,
+) error {
 	path, size, err := r.dir.receive(id, body, maxBytes)
 	if err != nil {
 		return err
@@ -64,7 +66,8 @@ func (r *Registry) addCopy(ctx context.Context, repository string, id digest.Dig
 			return err
 		}
 		b := row.Value
-		b.Size, b.Holders, b.Repositories = size, including(b.Holders, r.node.Name()), including(b.Repositories, repository)
+		b.Size, b.Holders, b.Repositories =
+			size, including(b.Holders, r.node.Name()), including(b.Repositories, repository)
 		return r.blobs.PutTx(tx, id.String(), b)
 	})
 	return err
@@ -139,7 +142,8 @@ func (r *Registry) deleteBlob(w http.ResponseWriter, q request) error {
 	return err
 }
 
-// openBlob reads this node's copy, or else those of the others. It first asks for one, since a row may name nodes whose disks are new.
+// openBlob reads this node's copy, or else those of the others. It first asks for one, since a row may name nodes whose
+// disks are new.
 func (r *Registry) openBlob(ctx context.Context, id digest.Digest, b blobRow) (io.ReadSeekCloser, error) {
 	if slices.Contains(b.Holders, r.node.Name()) && r.dir.hasBlob(id, b.Size) {
 		if file, err := os.Open(r.dir.blobPath(id)); err == nil {

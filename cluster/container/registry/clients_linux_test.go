@@ -42,13 +42,16 @@ func TestSkopeo(t *testing.T) {
 	}
 	s, p, in, out := newSite(t, 3, nil), newPicture(3<<20), t.TempDir(), t.TempDir()
 	for name, data := range map[string][]byte{
-		"manifest.json": p.manifest, digest.FromBytes(p.layer).Encoded(): p.layer, digest.FromBytes(p.config).Encoded(): p.config,
+		"manifest.json":                      p.manifest,
+		digest.FromBytes(p.layer).Encoded():  p.layer,
+		digest.FromBytes(p.config).Encoded(): p.config,
 	} {
 		check(os.WriteFile(filepath.Join(in, name), data, 0o600))
 	}
 	remote := "docker://" + s.listen() + "/app:1"
 	skopeo := func(login, from, to string) (string, error) {
-		return runTool(t, nil, "skopeo", "--insecure-policy", "copy", "--preserve-digests", "--src-tls-verify=false", "--dest-tls-verify=false",
+		return runTool(t, nil, "skopeo", "--insecure-policy", "copy", "--preserve-digests", "--src-tls-verify=false",
+			"--dest-tls-verify=false",
 			"--src-creds", login, "--dest-creds", login, from, to)
 	}
 	if text, err := skopeo("ci:wrong", "dir:"+in, remote); err == nil {
@@ -73,8 +76,13 @@ func TestConformance(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
 			text, err := runTool(t, []string{
-				"OCI_REGISTRY=" + newSite(t, nodes, nil).listen(), "OCI_TLS=disabled", "OCI_USERNAME=ci", "OCI_PASSWORD=secret",
-				"OCI_API_BLOBS_DIGEST_HEADER=true", "OCI_API_BLOBS_UPLOAD_CANCEL=true", "OCI_API_MANIFESTS_DIGEST_HEADER=true",
+				"OCI_REGISTRY=" + newSite(t, nodes, nil).listen(),
+				"OCI_TLS=disabled",
+				"OCI_USERNAME=ci",
+				"OCI_PASSWORD=secret",
+				"OCI_API_BLOBS_DIGEST_HEADER=true",
+				"OCI_API_BLOBS_UPLOAD_CANCEL=true",
+				"OCI_API_MANIFESTS_DIGEST_HEADER=true",
 				"OCI_API_MANIFESTS_TAG_PARAM=true",
 			}, suite)
 			_, summary, hasPassed := strings.Cut(text, "OCI Conformance Result: Pass")

@@ -19,8 +19,8 @@ type Config struct {
 	// Dir has this node's copies of what is pushed. It must be missing, empty or made by a registry.
 	Dir string
 
-	// Images is the store that this node's pods use. It then finds [Host], and shares layers with the other nodes' stores. Close it after
-	// the node. Default: none; the node only keeps and serves what is pushed.
+	// Images is the store that this node's pods use. It then finds [Host], and shares layers with the other nodes'
+	// stores. Close it after the node. Default: none; the node only keeps and serves what is pushed.
 	Images *image.Store
 
 	// Users may use [Registry.ServeHTTP] of this node, for all repositories. Default: nobody may.
@@ -29,8 +29,8 @@ type Config struct {
 	// MaxBlobBytes limits a blob that is pushed to this node. Default: 16 GiB; at most 1 PiB.
 	MaxBlobBytes int64
 
-	// CollectAfter is how long a blob that no manifest names, or an upload that does not go on, is kept. It must be longer than a push
-	// takes. Default: 1 hour; at least 1 second.
+	// CollectAfter is how long a blob that no manifest names, or an upload that does not go on, is kept. It must be
+	// longer than a push takes. Default: 1 hour; at least 1 second.
 	CollectAfter time.Duration
 
 	// Logger hears of failed requests and repairs. Nil discards.
@@ -81,7 +81,8 @@ func (c Config) check() (Config, error) {
 func (c *Config) findUser(name, password string) (user User, isKnown bool) {
 	given := sha256.Sum256([]byte(name + ":" + password))
 	for _, u := range c.Users {
-		if wanted := sha256.Sum256([]byte(u.Name + ":" + u.Password)); subtle.ConstantTimeCompare(given[:], wanted[:]) == 1 {
+		wanted := sha256.Sum256([]byte(u.Name + ":" + u.Password))
+		if subtle.ConstantTimeCompare(given[:], wanted[:]) == 1 {
 			user, isKnown = u, true
 		}
 	}

@@ -32,7 +32,8 @@ func (r *Registry) replicateAll(ctx context.Context, ids []digest.Digest) error 
 		running.Go(func() {
 			for i := worker; i < len(ids) && ctx.Err() == nil; i += parallelBlobs {
 				err := r.replicate(ctx, ids[i])
-				for since := time.Now(); errors.Is(err, ErrUnavailable) && !storedir.IsDiskFull(err) && time.Since(since) < copyPatience && retry.Sleep(ctx, time.Second/4); {
+				for since := time.Now(); errors.Is(err, ErrUnavailable) && !storedir.IsDiskFull(err) &&
+					time.Since(since) < copyPatience && retry.Sleep(ctx, time.Second/4); {
 					err = r.replicate(ctx, ids[i])
 				}
 				if err != nil {
@@ -45,7 +46,8 @@ func (r *Registry) replicateAll(ctx context.Context, ids []digest.Digest) error 
 	return context.Cause(ctx)
 }
 
-// replicate returns when three nodes, or all that are up, have said that they have a blob. It asks holders too: one may have lost its disk.
+// replicate returns when three nodes, or all that are up, have said that they have a blob. It asks holders too: one may
+// have lost its disk.
 func (r *Registry) replicate(ctx context.Context, id digest.Digest) error {
 	row, err := r.blobs.Get(ctx, id.String())
 	if err != nil {
@@ -122,7 +124,8 @@ func (r *Registry) copyBlob(ctx context.Context, id digest.Digest) error {
 		} else if storedir.IsDiskFull(failure) {
 			return failure
 		}
-		err = fmt.Errorf("%w; from %s: %s", err, holder, failure.Error()) // a refusal of the holder's bytes is not the client's fault
+		// A refusal of the holder's bytes is not the client's fault.
+		err = fmt.Errorf("%w; from %s: %s", err, holder, failure.Error())
 	}
 	if lacking == len(others) {
 		return errNoCopy

@@ -53,7 +53,8 @@ func (d directory) claim() (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	err = errors.Join(os.RemoveAll(d.join(uploadsDir)), os.Mkdir(d.join(uploadsDir), 0o700), os.MkdirAll(d.join(blobsDir), 0o700), storedir.Sync(string(d)))
+	err = errors.Join(os.RemoveAll(d.join(uploadsDir)), os.Mkdir(d.join(uploadsDir), 0o700),
+		os.MkdirAll(d.join(blobsDir), 0o700), storedir.Sync(string(d)))
 	if err != nil {
 		storedir.Unlock(lock)
 		return nil, err
@@ -81,7 +82,8 @@ func (d directory) receive(id digest.Digest, body io.Reader, maxBytes int64) (pa
 func copyAtMost(w io.Writer, body io.Reader, maxBytes int64) (int64, error) {
 	n, err := io.Copy(w, io.LimitReader(body, maxBytes+1))
 	if n > maxBytes {
-		return n, refuse(http.StatusRequestEntityTooLarge, "SIZE_INVALID", "the blob is larger than this registry allows")
+		return n, refuse(http.StatusRequestEntityTooLarge, "SIZE_INVALID",
+			"the blob is larger than this registry allows")
 	}
 	return n, err
 }

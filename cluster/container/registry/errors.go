@@ -20,7 +20,8 @@ var (
 // errNoCopy means that a node has no file of a blob, or that no node has.
 var errNoCopy = errors.New("there is no copy")
 
-var errOnWorker = refuse(http.StatusMisdirectedRequest, "UNSUPPORTED", "this node is a worker; use the registry of a server")
+var errOnWorker = refuse(http.StatusMisdirectedRequest, "UNSUPPORTED",
+	"this node is a worker; use the registry of a server")
 
 // refusal is an error in the terms of the distribution specification.
 type refusal struct {
@@ -54,12 +55,15 @@ func refuse(status int, code, format string, args ...any) error {
 func (r *Registry) writeError(w http.ResponseWriter, req *http.Request, err error) {
 	answer, isRefusal := errors.AsType[*refusal](err)
 	if !isRefusal {
-		answer = &refusal{http.StatusServiceUnavailable, "UNAVAILABLE", "the cluster cannot do this now; the node's log says why"}
+		answer = &refusal{
+			http.StatusServiceUnavailable, "UNAVAILABLE", "the cluster cannot do this now; the node's log says why",
+		}
 		if storedir.IsDiskFull(err) {
 			answer = &refusal{http.StatusInsufficientStorage, "UNAVAILABLE", "the disk of a node is full"}
 		}
 		if req.Context().Err() == nil {
-			r.cfg.Logger.Warn("a request to the registry has failed", "method", req.Method, "path", req.URL.Path, "error", err)
+			r.cfg.Logger.Warn("a request to the registry has failed",
+				"method", req.Method, "path", req.URL.Path, "error", err)
 		}
 	}
 	writeJSON(w, answer.status, "application/json", map[string]any{"errors": []*refusal{answer}})

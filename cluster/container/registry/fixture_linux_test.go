@@ -36,12 +36,19 @@ const isolatedEnv = "CLUSTERPARTS_REGISTRY_TEST"
 
 var isolationError error
 
-// TestMain runs the tests with mounts and a network of their own; for an ordinary user, as the root of a user namespace.
+// TestMain runs the tests with mounts and a network of their own; for an ordinary user, as the root of a user
+// namespace.
 func TestMain(m *testing.M) {
 	if os.Getenv(isolatedEnv) == "" {
 		cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
-		cmd.Args[0], cmd.Env, cmd.Stdout, cmd.Stderr = os.Args[0], append(os.Environ(), isolatedEnv+"=1"), os.Stdout, os.Stderr
-		cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS | unix.CLONE_NEWNET, Pdeathsig: unix.SIGKILL}
+		cmd.Args[0] = os.Args[0]
+		cmd.Env = append(os.Environ(), isolatedEnv+"=1")
+		cmd.Stdout = os.Stdout
+		cmd.Stderr = os.Stderr
+		cmd.SysProcAttr = &syscall.SysProcAttr{
+			Unshareflags: unix.CLONE_NEWNS | unix.CLONE_NEWNET,
+			Pdeathsig:    unix.SIGKILL,
+		}
 		if os.Geteuid() != 0 {
 			cmd.SysProcAttr.Cloneflags = unix.CLONE_NEWUSER
 			cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
@@ -110,7 +117,11 @@ func newSiteWithWorkers(t *testing.T, nodes, workers int, outside http.RoundTrip
 	s := &site{t: t, members: map[string]*member{}}
 	for i := range nodes + workers {
 		// An image store's layers need extended attributes, which tmpfs has for ordinary users only from Linux 6.6.
-		m := &member{t: t, dir: newDisk(t, "64m"), images: must(image.Open(image.Config{Dir: t.TempDir(), Transport: outside}))}
+		m := &member{
+			t:      t,
+			dir:    newDisk(t, "64m"),
+			images: must(image.Open(image.Config{Dir: t.TempDir(), Transport: outside})),
+		}
 		t.Cleanup(func() { m.images.Close() })
 		if i < nodes {
 			s.members[fmt.Sprint("n", i+1)] = m
@@ -118,17 +129,29 @@ func newSiteWithWorkers(t *testing.T, nodes, workers int, outside http.RoundTrip
 			s.members[fmt.Sprint("w", i+1-nodes)] = m
 		}
 	}
-	s.LocalCluster = must(cluster.Local(t.Context(), cluster.LocalConfig{Nodes: nodes, Workers: workers, InMemory: true, Configure: func(c *cluster.Config) {
-		m := s.members[c.Name]
-		log := slog.New(slog.NewTextHandler(m, &slog.HandlerOptions{Level: slog.LevelWarn}))
-		m.Registry = must(registry.Open(registry.Config{Dir: m.dir, Logger: log, Images: m.images, MaxBlobBytes: 32 << 20, CollectAfter: 20 * time.Second, Users: []registry.User{
-			{Name: "ci", Password: "secret"}, {Name: "reader", Password: "other", ReadOnly: true},
-		}}))
-		c.Addons = []cluster.Addon{m.Addon()}
-		if workers > 0 {
-			c.Run = func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
-		}
-	}}))
+	s.LocalCluster = must(cluster.Local(t.Context(), cluster.LocalConfig{
+		Nodes:    nodes,
+		Workers:  workers,
+		InMemory: true,
+		Configure: func(c *cluster.Config) {
+			m := s.members[c.Name]
+			log := slog.New(slog.NewTextHandler(m, &slog.HandlerOptions{Level: slog.LevelWarn}))
+			m.Registry = must(registry.Open(registry.Config{
+				Dir:          m.dir,
+				Logger:       log,
+				Images:       m.images,
+				MaxBlobBytes: 32 << 20,
+				CollectAfter: 20 * time.Second,
+				Users: []registry.User{
+					{Name: "ci", Password: "secret"}, {Name: "reader", Password: "other", ReadOnly: true},
+				},
+			}))
+			c.Addons = []cluster.Addon{m.Addon()}
+			if workers > 0 {
+				c.Run = func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
+			}
+		},
+	}))
 	t.Cleanup(func() { check(s.Close()) })
 	return s
 }
@@ -202,8 +225,10 @@ func newPicture(size int) picture {
 		return oci.Descriptor{MediaType: kind, Digest: digest.FromBytes(data), Size: int64(len(data))}
 	}
 	p.manifest = must(json.Marshal(oci.Manifest{
-		Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: oci.MediaTypeImageManifest,
-		Config: describe(oci.MediaTypeImageConfig, p.config), Layers: []oci.Descriptor{describe(oci.MediaTypeImageLayer, p.layer)},
+		Versioned: specs.Versioned{SchemaVersion: 2},
+		MediaType: oci.MediaTypeImageManifest,
+		Config:    describe(oci.MediaTypeImageConfig, p.config),
+		Layers:    []oci.Descriptor{describe(oci.MediaTypeImageLayer, p.layer)},
 	}))
 	return p
 }

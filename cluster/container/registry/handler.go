@@ -41,8 +41,9 @@ func (q request) location(kind, reference string) string {
 	return "/v2/" + q.repository + "/" + kind + "/" + reference
 }
 
-// ServeHTTP serves the OCI distribution API under /v2/ to Config.Users. Their passwords are in the requests, so serve it with TLS. A client
-// that neither sends nor reads for a minute is cut off; that takes the place of the server's ReadTimeout and WriteTimeout.
+// ServeHTTP serves the OCI distribution API under /v2/ to Config.Users. Their passwords are in the requests, so serve
+// it with TLS. A client that neither sends nor reads for a minute is cut off; that takes the place of the server's
+// ReadTimeout and WriteTimeout.
 func (r *Registry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	name, password, hasLogin := req.BasicAuth()
 	switch user, isKnown := r.cfg.findUser(name, password); {
@@ -51,7 +52,8 @@ func (r *Registry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 			r.denied.Add(1)
 		}
 		w.Header().Set("Www-Authenticate", `Basic realm="registry"`)
-		r.writeError(w, req, refuse(http.StatusUnauthorized, "UNAUTHORIZED", "the user or the password is missing or wrong"))
+		r.writeError(w, req, refuse(http.StatusUnauthorized, "UNAUTHORIZED",
+			"the user or the password is missing or wrong"))
 	case user.ReadOnly && req.Method != http.MethodGet && req.Method != http.MethodHead:
 		r.denied.Add(1)
 		r.writeError(w, req, refuse(http.StatusForbidden, "DENIED", "this user may only pull"))

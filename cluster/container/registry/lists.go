@@ -30,7 +30,8 @@ func (r *Registry) listTags(w http.ResponseWriter, q request) (err error) {
 		}
 		if len(tags) == limit {
 			if limit > 0 {
-				w.Header().Set("Link", fmt.Sprintf(`<%s?n=%d&last=%s>; rel="next"`, q.location("tags", "list"), limit, tags[limit-1]))
+				w.Header().Set("Link", fmt.Sprintf(`<%s?n=%d&last=%s>; rel="next"`,
+					q.location("tags", "list"), limit, tags[limit-1]))
 			}
 			break
 		}
@@ -46,7 +47,11 @@ func (r *Registry) listReferrers(w http.ResponseWriter, q request) error {
 		return err
 	}
 	wanted := q.URL.Query().Get("artifactType")
-	index := oci.Index{Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: oci.MediaTypeImageIndex, Manifests: []oci.Descriptor{}}
+	index := oci.Index{
+		Versioned: specs.Versioned{SchemaVersion: 2},
+		MediaType: oci.MediaTypeImageIndex,
+		Manifests: []oci.Descriptor{},
+	}
 	for row, err := range r.manifestsOf(q.repository).All(q.Context()) {
 		if err != nil {
 			return err
@@ -68,7 +73,11 @@ func (r *Registry) listReferrers(w http.ResponseWriter, q request) error {
 		}
 		if wanted == "" || wanted == m.ArtifactType {
 			index.Manifests = append(index.Manifests, oci.Descriptor{
-				MediaType: m.MediaType, Digest: id, Size: int64(len(data)), ArtifactType: m.ArtifactType, Annotations: m.Annotations,
+				MediaType:    m.MediaType,
+				Digest:       id,
+				Size:         int64(len(data)),
+				ArtifactType: m.ArtifactType,
+				Annotations:  m.Annotations,
 			})
 		}
 	}

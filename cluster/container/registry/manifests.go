@@ -51,7 +51,8 @@ func parseManifest(contentType string, data []byte) (m manifest, err error) {
 		return m, invalidManifest("%.200v", err)
 	case m.SchemaVersion != 2:
 		return m, invalidManifest("the schema version is %d, not 2", m.SchemaVersion)
-	case (m.Config == nil) == (m.Manifests == nil) || m.Config == nil && m.Layers != nil: // two programs could see different images in it
+	case (m.Config == nil) == (m.Manifests == nil) || m.Config == nil && m.Layers != nil:
+		// Two programs could see different images in it.
 		return m, invalidManifest("it must have either a configuration and layers, or a list of manifests")
 	case m.MediaType != "" && contentType != "" && m.MediaType != contentType:
 		return m, invalidManifest("its mediaType is not the Content-Type")
@@ -63,7 +64,8 @@ func parseManifest(contentType string, data []byte) (m manifest, err error) {
 		usual = oci.MediaTypeImageIndex
 	}
 	m.MediaType = cmp.Or(m.MediaType, contentType, usual)
-	if !strings.HasPrefix(m.MediaType, "application/") || !strings.HasSuffix(m.MediaType, "json") || len(m.MediaType) > 255 {
+	if !strings.HasPrefix(m.MediaType, "application/") || !strings.HasSuffix(m.MediaType, "json") ||
+		len(m.MediaType) > 255 {
 		return m, invalidManifest("%.100q is not the media type of a manifest", m.MediaType)
 	}
 	all := m.references()
@@ -91,7 +93,8 @@ func (r *Registry) putManifest(w http.ResponseWriter, q request) error {
 		return err
 	}
 	if len(data) > maxManifestBytes {
-		return refuse(http.StatusRequestEntityTooLarge, "MANIFEST_INVALID", "a manifest may have %d bytes", maxManifestBytes)
+		return refuse(http.StatusRequestEntityTooLarge, "MANIFEST_INVALID", "a manifest may have %d bytes",
+			maxManifestBytes)
 	}
 	id, asked := digest.FromBytes(data), q.URL.Query()["tag"]
 	tags := slices.Clone(asked)
@@ -103,8 +106,11 @@ func (r *Registry) putManifest(w http.ResponseWriter, q request) error {
 			return err
 		}
 	}
-	if len(tags) > maxReferences || slices.ContainsFunc(tags, func(tag string) bool { return !tagPattern.MatchString(tag) }) {
-		return invalidManifest("there may be %d tags, each of 1 to 128 letters, digits, dots, dashes and underscores", maxReferences)
+	if len(tags) > maxReferences || slices.ContainsFunc(tags, func(tag string) bool {
+		return !tagPattern.MatchString(tag)
+	}) {
+		return invalidManifest("there may be %d tags, each of 1 to 128 letters, digits, dots, dashes and underscores",
+			maxReferences)
 	}
 	subject, err := r.storeManifest(q.Context(), q.repository, id, tags, q.Header.Get("Content-Type"), data)
 	if err != nil {
@@ -118,7 +124,9 @@ func (r *Registry) putManifest(w http.ResponseWriter, q request) error {
 }
 
 // storeManifest copies the manifest and its blobs to other nodes, and then makes it known in one transaction.
-func (r *Registry) storeManifest(ctx context.Context, repository string, id digest.Digest, tags []string, contentType string, data []byte) (subject digest.Digest, err error) {
+func (r *Registry) storeManifest(
+	ctx context.Context, repository string, id digest.Digest, tags []string, contentType string, data []byte,
+) (subject digest.Digest, err error) {
 	m, err := parseManifest(contentType, data)
 	if err != nil {
 		return "", err
@@ -148,7 +156,8 @@ func (r *Registry) storeManifest(ctx context.Context, repository string, id dige
 		if err != nil {
 			return err
 		}
-		err = errors.Join(r.blobs.PutTx(tx, own.Key, own.Value), r.manifests.PutTx(tx, manifestKey(repository, id), manifestRow{m.MediaType, append(blobs, id), subject}))
+		err = errors.Join(r.blobs.PutTx(tx, own.Key, own.Value),
+			r.manifests.PutTx(tx, manifestKey(repository, id), manifestRow{m.MediaType, append(blobs, id), subject}))
 		for _, tag := range tags {
 			err = errors.Join(err, r.tags.PutTx(tx, tagKey(repository, tag), id))
 		}
@@ -160,7 +169,8 @@ func (r *Registry) storeManifest(ctx context.Context, repository string, id dige
 	return subject, err
 }
 
-// useReferences checks that the repository has what a manifest names, writes those rows again, and returns their digests.
+// useReferences checks that the repository has what a manifest names, writes those rows again, and returns their
+// digests.
 func (r *Registry) useReferences(tx *raftstore.Tx, repository string, m manifest) (blobs []digest.Digest, err error) {
 	for _, d := range m.references() {
 		row, err := r.blobs.GetTx(tx, d.Digest.String())

@@ -45,12 +45,15 @@ func (r *Registry) openServerCache(ctx context.Context) error {
 	if r.servers.rows != nil {
 		return nil
 	}
-	nodes := table.New(r.node.Store, r.node.Nodes.Prefix(), table.Index[nodeInfo]{Name: serversIndex, Keys: func(n nodeInfo) []string {
-		if n.isWorker || n.state == "" {
-			return nil
-		}
-		return []string{serversIndex}
-	}})
+	nodes := table.New(r.node.Store, r.node.Nodes.Prefix(), table.Index[nodeInfo]{
+		Name: serversIndex,
+		Keys: func(n nodeInfo) []string {
+			if n.isWorker || n.state == "" {
+				return nil
+			}
+			return []string{serversIndex}
+		},
+	})
 	nodes.Codec.Decode = func(data []byte, n *nodeInfo) error {
 		var row state.NodeInfo
 		err := json.Unmarshal(data, &row)
@@ -92,11 +95,13 @@ func (s nodeSet) up(names []string) []string {
 
 // keeping returns those of the names whose copies count: they are up, or expected back.
 func (s nodeSet) keeping(names []string) []string {
-	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return s[name].state == "" || s[name].state == state.Lost })
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		return s[name].state == "" || s[name].state == state.Lost
+	})
 }
 
-// rank orders the nodes that are up as places for a blob: its holders, then one node of each further zone, then the rest. Within those
-// it is by rendezvous hash, so that nodes that copy one blob at the same time choose the same.
+// rank orders the nodes that are up as places for a blob: its holders, then one node of each further zone, then the
+// rest. Within those it is by rendezvous hash, so that nodes that copy one blob at the same time choose the same.
 func (s nodeSet) rank(id digest.Digest, holders []string) []string {
 	ranked, zones, weights := s.up(holders), map[string]bool{}, map[string][]byte{}
 	for _, name := range ranked {
@@ -108,7 +113,9 @@ func (s nodeSet) rank(id digest.Digest, holders []string) []string {
 		}
 	}
 	var rest []string
-	for _, name := range slices.SortedFunc(maps.Keys(weights), func(a, b string) int { return bytes.Compare(weights[a], weights[b]) }) {
+	for _, name := range slices.SortedFunc(maps.Keys(weights), func(a, b string) int {
+		return bytes.Compare(weights[a], weights[b])
+	}) {
 		if zone := s[name].zone; zones[zone] {
 			rest = append(rest, name)
 		} else {

@@ -52,9 +52,19 @@ func newPeers(node *cluster.Node, handler http.Handler) *peers {
 	p := &peers{node: node, incoming: make(chan net.Conn)}
 	p.life, p.stop = context.WithCancel(context.Background())
 	p.server = &http.Server{
-		Handler: handler, ConnContext: noteWorker, MaxHeaderBytes: 64 << 10, ReadHeaderTimeout: clientTimeout, IdleTimeout: clientTimeout, ErrorLog: discardedLog(),
+		Handler:           handler,
+		ConnContext:       noteWorker,
+		MaxHeaderBytes:    64 << 10,
+		ReadHeaderTimeout: clientTimeout,
+		IdleTimeout:       clientTimeout,
+		ErrorLog:          discardedLog(),
 	}
-	p.transport = &http.Transport{DialContext: p.dial, DisableCompression: true, MaxIdleConnsPerHost: parallelBlobs, IdleConnTimeout: clientTimeout / 2}
+	p.transport = &http.Transport{
+		DialContext:         p.dial,
+		DisableCompression:  true,
+		MaxIdleConnsPerHost: parallelBlobs,
+		IdleConnTimeout:     clientTimeout / 2,
+	}
 	return p
 }
 
@@ -135,7 +145,8 @@ func (p *peers) dial(ctx context.Context, _, address string) (net.Conn, error) {
 	watching.Go(func() {
 		defer c.Close()
 		for retry.Sleep(open, time.Second) {
-			if row, err := p.node.Nodes.Get(open, string(name), raftstore.Local()); err != nil || !answers(row.Value.Status.State) {
+			row, err := p.node.Nodes.Get(open, string(name), raftstore.Local())
+			if err != nil || !answers(row.Value.Status.State) {
 				return
 			}
 		}

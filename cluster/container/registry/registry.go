@@ -64,9 +64,11 @@ type Stats struct {
 	Collected uint64 // blobs that this node has deleted
 }
 
-// Open opens the registry's directory, or makes it. The registry works once a node has its [Registry.Addon], and closes with that node.
+// Open opens the registry's directory, or makes it. The registry works once a node has its [Registry.Addon], and closes
+// with that node.
 //
-// Errors: *clusterparts.FieldError, image.ErrLocked, image.ErrVersion; errors.ErrUnsupported on other systems than Linux.
+// Errors: *clusterparts.FieldError, image.ErrLocked, image.ErrVersion; errors.ErrUnsupported on other systems than
+// Linux.
 func Open(config Config) (*Registry, error) {
 	cfg, err := config.check()
 	if err != nil {
@@ -81,8 +83,9 @@ func Open(config Config) (*Registry, error) {
 	return r, nil
 }
 
-// Addon returns the addon for cluster.Config.Addons of one node, which needs a store or is a worker. Every server must have one, and
-// each worker whose pods name [Host]. A worker keeps and serves nothing: its Config.Images pulls those images through its server.
+// Addon returns the addon for cluster.Config.Addons of one node, which needs a store or is a worker. Every server must
+// have one, and each worker whose pods name [Host]. A worker keeps and serves nothing: its Config.Images pulls those
+// images through its server.
 func (r *Registry) Addon() cluster.Addon { return cluster.Addon{Name: addonName, Open: r.attach} }
 
 func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
@@ -107,10 +110,19 @@ func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 	r.calls.Go(r.peers.serve)
 	r.isAttached.Store(true)
 	if r.cfg.Images != nil {
-		blobshare.Of(r.cfg.Images).SetPeers(&blobshare.Peers{Registry: Host, Transport: r.peers.to(node.Name()), Find: r.findSources, Open: r.openLayer})
+		blobshare.Of(r.cfg.Images).SetPeers(&blobshare.Peers{
+			Registry:  Host,
+			Transport: r.peers.to(node.Name()),
+			Find:      r.findSources,
+			Open:      r.openLayer,
+		})
 	}
 	return cluster.Attachment{
-		Run: r.sweepRegularly, Serve: r.peers.accept, ServeWorker: r.peers.acceptWorker, Stats: func() any { return r.Stats() }, Close: r.Close,
+		Run:         r.sweepRegularly,
+		Serve:       r.peers.accept,
+		ServeWorker: r.peers.acceptWorker,
+		Stats:       func() any { return r.Stats() },
+		Close:       r.Close,
 	}, nil
 }
 
@@ -174,8 +186,9 @@ func (r *Registry) call(ctx context.Context, body func(context.Context) error) e
 	return err
 }
 
-// Push copies an image of Config.Images, such as one of FromBinary, into the registry. to is like "team/app:1", with or without [Host]
-// before it; the default tag is "latest". Push returns the name with the digest, which stands for this image for good.
+// Push copies an image of Config.Images, such as one of FromBinary, into the registry. to is like "team/app:1", with or
+// without [Host] before it; the default tag is "latest". Push returns the name with the digest, which stands for this
+// image for good.
 //
 // Errors: *clusterparts.FieldError, image.ErrNotFound, image.ErrTooLarge, image.ErrDiskFull, ErrUnavailable, ErrNoNode,
 // cluster.ErrNoStore on a worker, clusterparts.ErrClosed, ctx's and the store's.
@@ -185,18 +198,23 @@ func (r *Registry) Push(ctx context.Context, name, to string) (pinned string, er
 		tag = "latest"
 	}
 	if !isRepository(repository) || !tagPattern.MatchString(tag) {
-		return "", &clusterparts.FieldError{Object: "registry", Path: "to", Reason: fmt.Sprintf("is %.100q; must be like team/app:1", to)}
+		return "", &clusterparts.FieldError{
+			Object: "registry",
+			Path:   "to",
+			Reason: fmt.Sprintf("is %.100q; must be like team/app:1", to),
+		}
 	}
 	if r.cfg.Images == nil {
 		return "", &clusterparts.FieldError{Object: "registry.Config", Path: "Images", Reason: "is required for Push"}
 	}
 	err = r.call(ctx, func(ctx context.Context) error {
-		data, err := blobshare.Of(r.cfg.Images).Export(ctx, name, func(ctx context.Context, id string, blob io.Reader) error {
-			if r.mountBlob(ctx, repository, digest.Digest(id), "") == nil {
-				return nil
-			}
-			return r.storeBlob(ctx, repository, digest.Digest(id), blob, r.cfg.MaxBlobBytes)
-		})
+		data, err := blobshare.Of(r.cfg.Images).Export(ctx, name,
+			func(ctx context.Context, id string, blob io.Reader) error {
+				if r.mountBlob(ctx, repository, digest.Digest(id), "") == nil {
+					return nil
+				}
+				return r.storeBlob(ctx, repository, digest.Digest(id), blob, r.cfg.MaxBlobBytes)
+			})
 		if err != nil {
 			return err
 		}

@@ -85,7 +85,8 @@ func TestCollection(t *testing.T) {
 		time.Sleep(90 * time.Second)
 		m.expect(404, "GET", upload, nil)
 		for name, m := range s.members {
-			if blobs, uploads := m.files("blobs"), m.files("uploads"); blobs != 6 || uploads != 0 || m.Stats().Blobs != 6 {
+			blobs, uploads := m.files("blobs"), m.files("uploads")
+			if blobs != 6 || uploads != 0 || m.Stats().Blobs != 6 {
 				t.Errorf("%s has %d blobs and %d uploads: %+v", name, blobs, uploads, m.Stats())
 			}
 		}
@@ -102,8 +103,11 @@ func TestCredentials(t *testing.T) {
 			user, password, method, path string
 			want                         int
 		}{
-			{"", "", "GET", "/v2/app/manifests/1", 401}, {"ci", "other", "GET", "/v2/", 401}, {"ci", "", "POST", "/v2/app/blobs/uploads/", 401},
-			{"reader", "other", "GET", "/v2/app/manifests/1", 200}, {"reader", "other", "DELETE", "/v2/app/manifests/1", 403},
+			{"", "", "GET", "/v2/app/manifests/1", 401},
+			{"ci", "other", "GET", "/v2/", 401},
+			{"ci", "", "POST", "/v2/app/blobs/uploads/", 401},
+			{"reader", "other", "GET", "/v2/app/manifests/1", 200},
+			{"reader", "other", "DELETE", "/v2/app/manifests/1", 403},
 			{"ci", "secret", "GET", "/copies/" + digest.FromString("").String(), 404},
 		} {
 			req, w := httptest.NewRequest(c.method, c.path, nil), httptest.NewRecorder()
@@ -147,10 +151,12 @@ func TestLargestManifest(t *testing.T) {
 		for i := range 501 {
 			blob := fmt.Append(nil, i)
 			m.pushBlob(201, blob)
-			parts, tags = append(parts, fmt.Sprintf(`{"digest":%q,"size":%d}`, digest.FromBytes(blob), len(blob))), append(tags, fmt.Sprint("tag=", i))
+			parts = append(parts, fmt.Sprintf(`{"digest":%q,"size":%d}`, digest.FromBytes(blob), len(blob)))
+			tags = append(tags, fmt.Sprint("tag=", i))
 		}
 		manifest := func(layers []string) []byte {
-			return fmt.Appendf(nil, `{"schemaVersion":2,"config":%s,"layers":[%s]}`, parts[0], strings.Join(layers, ","))
+			return fmt.Appendf(nil, `{"schemaVersion":2,"config":%s,"layers":[%s]}`, parts[0],
+				strings.Join(layers, ","))
 		}
 		m.expect(201, "PUT", "/v2/app/manifests/last?"+strings.Join(tags[:499], "&"), manifest(parts[1:]))
 		m.expect(400, "PUT", "/v2/app/manifests/1", manifest(parts))
@@ -165,7 +171,8 @@ func TestFullDisk(t *testing.T) {
 		ballast := filepath.Join(full.dir, "ballast")
 		check(os.WriteFile(ballast, make([]byte, 63<<20), 0o600))
 		full.pushBlob(507, p.layer)
-		m.expect(507, "PATCH", full.expect(202, "POST", "/v2/app/blobs/uploads/", nil).Header().Get("Location"), p.layer)
+		m.expect(507, "PATCH", full.expect(202, "POST", "/v2/app/blobs/uploads/", nil).Header().Get("Location"),
+			p.layer)
 		m.pushBlob(201, p.layer)
 		m.pushBlob(201, p.config)
 		m.expect(507, "PUT", "/v2/app/manifests/1", p.manifest)
@@ -214,7 +221,9 @@ func TestOpen(t *testing.T) {
 		t.Error("a later format:", err)
 	}
 	for field, cfg := range map[string]registry.Config{
-		"Dir": {Dir: filepath.Dir(dir)}, "Users[0].Password": {Dir: dir, Users: []registry.User{{Name: "a"}}}, "CollectAfter": {Dir: dir, CollectAfter: -1},
+		"Dir":               {Dir: filepath.Dir(dir)},
+		"Users[0].Password": {Dir: dir, Users: []registry.User{{Name: "a"}}},
+		"CollectAfter":      {Dir: dir, CollectAfter: -1},
 	} {
 		_, err := registry.Open(cfg)
 		if bad, ok := errors.AsType[*clusterparts.FieldError](err); !ok || bad.Path != field {
@@ -230,7 +239,8 @@ func TestReadFromAnotherHolder(t *testing.T) {
 		check(os.Remove(s.members["n1"].path(p.layer)))
 		check(os.Truncate(s.members["n2"].path(p.layer), 1000))
 		for range 16 { // the holders are asked in any order
-			if got := s.members["n1"].expect(200, "GET", "/v2/app/blobs/"+digest.FromBytes(p.layer).String(), nil); !bytes.Equal(got.Body.Bytes(), p.layer) {
+			got := s.members["n1"].expect(200, "GET", "/v2/app/blobs/"+digest.FromBytes(p.layer).String(), nil)
+			if !bytes.Equal(got.Body.Bytes(), p.layer) {
 				t.Fatal("other bytes:", got.Body.Len())
 			}
 		}

@@ -24,8 +24,9 @@ const (
 // sourcesKey has the host, so that a stranger's registry cannot vouch for a layer of another.
 func sourcesKey(b blobshare.Blob) string { return b.Digest + "@" + b.Host }
 
-// findSources adds this node to the sources of a layer, and returns those before it, the latest first. So nodes that pull together form a
-// chain: each sends the layer once, and if the first gives up, only the second turns to the origin.
+// findSources adds this node to the sources of a layer, and returns those before it, the latest first. So nodes that
+// pull together form a chain: each sends the layer once, and if the first gives up, only the second turns to the
+// origin.
 func (r *Registry) findSources(ctx context.Context, b blobshare.Blob) (sources []string, done func(isStored bool)) {
 	self := r.node.Name()
 	err := r.changeSources(ctx, b, func(live []string) []string {
@@ -38,7 +39,8 @@ func (r *Registry) findSources(ctx context.Context, b blobshare.Blob) (sources [
 	slices.Reverse(sources)
 	return sources[:min(len(sources), maxAskedSources)], func(isStored bool) {
 		if !isStored && ctx.Err() == nil { // a cancelled pull must not wait
-			_ = r.changeSources(ctx, b, func(live []string) []string { return without(live, self) }) // else a sweep does
+			// Else a sweep does.
+			_ = r.changeSources(ctx, b, func(live []string) []string { return without(live, self) })
 		}
 	}
 }
@@ -67,7 +69,8 @@ func (r *Registry) changeSources(ctx context.Context, b blobshare.Blob, change f
 	})
 }
 
-// sweepSources takes this node out of the rows of layers that its store no longer has, and deletes the rows that only lost nodes are in.
+// sweepSources takes this node out of the rows of layers that its store no longer has, and deletes the rows that only
+// lost nodes are in.
 func (r *Registry) sweepSources(ctx context.Context, nodes nodeSet, collects bool) error {
 	for row, err := range r.sources.All(ctx, raftstore.Local()) {
 		if err != nil {
@@ -79,7 +82,8 @@ func (r *Registry) sweepSources(ctx context.Context, nodes nodeSet, collects boo
 			return name == r.node.Name() && (r.cfg.Images == nil || !blobshare.Of(r.cfg.Images).HasBlob(b))
 		}
 		if slices.ContainsFunc(row.Value.Nodes, isGone) || collects && len(nodes.keeping(row.Value.Nodes)) == 0 {
-			if err := r.changeSources(ctx, b, func(live []string) []string { return slices.DeleteFunc(live, isGone) }); err != nil {
+			err := r.changeSources(ctx, b, func(live []string) []string { return slices.DeleteFunc(live, isGone) })
+			if err != nil {
 				return err
 			}
 		}

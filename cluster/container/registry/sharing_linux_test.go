@@ -23,8 +23,8 @@ import (
 
 const outsideApp = "origin.test/team/app:1"
 
-// origin is the registries outside, which send 32 KiB in 10 ms. One that is private has a layer only for a login to team/app at
-// origin.test, but gives anybody the manifest, as if its author knew the digests.
+// origin is the registries outside, which send 32 KiB in 10 ms. One that is private has a layer only for a login to
+// team/app at origin.test, but gives anybody the manifest, as if its author knew the digests.
 type origin struct {
 	picture
 	isPrivate bool

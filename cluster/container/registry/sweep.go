@@ -51,7 +51,8 @@ func (r *Registry) sweepRegularly(ctx context.Context) error {
 }
 
 func (s *sweeper) sweep(ctx context.Context) error {
-	// The blobs are read before the manifests. A manifest that comes later has written its blobs' rows, so deleting those fails.
+	// The blobs are read before the manifests. A manifest that comes later has written its blobs' rows, so deleting
+	// those fails.
 	rows := map[digest.Digest]table.Row[blobRow]{}
 	for row, err := range s.blobs.All(ctx) {
 		if err != nil {
@@ -79,10 +80,13 @@ func (s *sweeper) sweep(ctx context.Context) error {
 	if collects && s.manifests.Stats().Undecodable == 0 {
 		err = s.collectRows(ctx, rows, isNamed)
 	}
-	return errors.Join(err, s.sweepFiles(ctx, nodes, rows), s.repair(ctx, nodes, rows, isNamed), s.sweepSources(ctx, nodes, collects))
+	return errors.Join(err, s.sweepFiles(ctx, nodes, rows), s.repair(ctx, nodes, rows, isNamed),
+		s.sweepSources(ctx, nodes, collects))
 }
 
-func (s *sweeper) collectRows(ctx context.Context, rows map[digest.Digest]table.Row[blobRow], isNamed map[digest.Digest]bool) error {
+func (s *sweeper) collectRows(
+	ctx context.Context, rows map[digest.Digest]table.Row[blobRow], isNamed map[digest.Digest]bool,
+) error {
 	before := s.unused
 	s.unused = map[rowVersion]time.Time{}
 	for id, row := range rows {
@@ -90,7 +94,8 @@ func (s *sweeper) collectRows(ctx context.Context, rows map[digest.Digest]table.
 			continue
 		}
 		if version := (rowVersion{row.Key, row.Revision}); isOverdue(before, s.unused, version, s.cfg.CollectAfter) {
-			if _, err := s.blobs.Delete(ctx, row.Key, raftstore.IfRevision(row.Revision)); err != nil && !errors.Is(err, raftstore.ErrConflict) {
+			_, err := s.blobs.Delete(ctx, row.Key, raftstore.IfRevision(row.Revision))
+			if err != nil && !errors.Is(err, raftstore.ErrConflict) {
 				return err
 			}
 		}
@@ -117,7 +122,8 @@ func (s *sweeper) sweepFiles(ctx context.Context, nodes nodeSet, rows map[digest
 	before := s.stray
 	s.stray = map[digest.Digest]time.Time{}
 	for _, id := range files {
-		if !slices.Contains(rows[id].Value.Holders, s.node.Name()) && isOverdue(before, s.stray, id, s.cfg.CollectAfter) {
+		if !slices.Contains(rows[id].Value.Holders, s.node.Name()) &&
+			isOverdue(before, s.stray, id, s.cfg.CollectAfter) {
 			err = errors.Join(err, s.dropCopy(ctx, nodes, id))
 		}
 	}
@@ -142,7 +148,8 @@ func (s *sweeper) needsCopy(nodes nodeSet, id digest.Digest, b blobRow) bool {
 	return i >= 0 && s.dir.hasBlob(id, b.Size) && len(nodes.up(b.Holders[:i])) < wantedCopies
 }
 
-// dropCopy takes this node out of a blob's row and then deletes the file, unless the row has changed so that the copy is needed.
+// dropCopy takes this node out of a blob's row and then deletes the file, unless the row has changed so that the copy
+// is needed.
 func (s *sweeper) dropCopy(ctx context.Context, nodes nodeSet, id digest.Digest) error {
 	return s.blobLocks.With(ctx, id.String(), func() error { return s.dropLockedCopy(ctx, nodes, id) })
 }
@@ -168,7 +175,9 @@ func (s *sweeper) dropLockedCopy(ctx context.Context, nodes nodeSet, id digest.D
 }
 
 // repair copies the blobs that have too few holders, and of which this node is the first that is up.
-func (s *sweeper) repair(ctx context.Context, nodes nodeSet, rows map[digest.Digest]table.Row[blobRow], isNamed map[digest.Digest]bool) (err error) {
+func (s *sweeper) repair(
+	ctx context.Context, nodes nodeSet, rows map[digest.Digest]table.Row[blobRow], isNamed map[digest.Digest]bool,
+) (err error) {
 	wanted := min(wantedCopies, len(nodes.keeping(nodes.names())))
 	var lacking []digest.Digest
 	for id, row := range rows {

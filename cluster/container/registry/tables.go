@@ -30,7 +30,8 @@ type manifestRow struct {
 	Subject   digest.Digest   `json:"subject,omitempty"`
 }
 
-// sourcesRow lists the nodes that have a layer of another registry or are downloading it, in the order in which they began.
+// sourcesRow lists the nodes that have a layer of another registry or are downloading it, in the order in which they
+// began.
 type sourcesRow struct {
 	Nodes []string `json:"nodes"`
 }

@@ -91,7 +91,8 @@ func (s *uploads) removeStale(age time.Duration) {
 
 func (r *Registry) startUpload(w http.ResponseWriter, q request) error {
 	query := q.URL.Query()
-	if id, err := parseDigest(query.Get("mount")); err == nil && r.mountBlob(q.Context(), q.repository, id, query.Get("from")) == nil {
+	if id, err := parseDigest(query.Get("mount")); err == nil &&
+		r.mountBlob(q.Context(), q.repository, id, query.Get("from")) == nil {
 		return answerCreated(w, q, "blobs", id)
 	}
 	if query.Has("digest") {
@@ -188,7 +189,8 @@ func (u *upload) appendChunk(q request, maxBytes int64) error {
 		var first, last int64
 		_, err := fmt.Sscanf(strings.TrimPrefix(text, "bytes "), "%d-%d", &first, &last)
 		if err != nil || first != u.size || q.ContentLength > 0 && last-first+1 != q.ContentLength {
-			return refuse(http.StatusRequestedRangeNotSatisfiable, "BLOB_UPLOAD_INVALID", "the range must begin at %d, and be as long as the body", u.size)
+			return refuse(http.StatusRequestedRangeNotSatisfiable, "BLOB_UPLOAD_INVALID",
+				"the range must begin at %d, and be as long as the body", u.size)
 		}
 	}
 	file, err := os.OpenFile(u.path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)

@@ -41,23 +41,26 @@ func noteWorker(ctx context.Context, c net.Conn) context.Context {
 // pulledRepository returns "" unless the request reads a manifest or a blob.
 func pulledRepository(req *http.Request) string {
 	parts := routePattern.FindStringSubmatch(req.URL.Path)
-	if parts == nil || parts[2] != "manifests" && parts[2] != "blobs" || req.Method != http.MethodGet && req.Method != http.MethodHead {
+	if parts == nil || parts[2] != "manifests" && parts[2] != "blobs" ||
+		req.Method != http.MethodGet && req.Method != http.MethodHead {
 		return ""
 	}
 	return parts[1]
 }
 
 func mayPullFor(p *workload.Pod, node, repository string) bool {
-	return p.Status.Node == node && !p.Finished() && slices.ContainsFunc(append(p.AllContainers(), p.Debug...), func(c workload.Container) bool {
-		rest, ok := strings.CutPrefix(c.Image, Host+"/"+repository)
-		return ok && (rest == "" || rest[0] == ':' || rest[0] == '@')
-	})
+	return p.Status.Node == node && !p.Finished() &&
+		slices.ContainsFunc(append(p.AllContainers(), p.Debug...), func(c workload.Container) bool {
+			rest, ok := strings.CutPrefix(c.Image, Host+"/"+repository)
+			return ok && (rest == "" || rest[0] == ':' || rest[0] == '@')
+		})
 }
 
 // routeForWorker serves the repositories that the worker's pods name. It does not tell whether another exists.
 func (r *Registry) routeForWorker(w http.ResponseWriter, req *http.Request) error {
 	worker, _ := req.Context().Value(workerKey{}).(string)
-	if repository, pod := pulledRepository(req), req.Header.Get(podHeader); repository != "" && pod != "" && len(pod) < 512 {
+	repository, pod := pulledRepository(req), req.Header.Get(podHeader)
+	if repository != "" && pod != "" && len(pod) < 512 {
 		row, err := r.node.Pods.Get(req.Context(), pod)
 		if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 			return err

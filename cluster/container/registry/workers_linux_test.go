@@ -24,14 +24,19 @@ func TestWorkerPullsOnlyWhatItsPodsName(t *testing.T) {
 		s, p := newSiteWithWorkers(t, 2, 2, nil), newPicture(1<<20)
 		s.members["n1"].push("1", p)
 		for worker, name := range map[string]string{"w1": app, "w2": registry.Host + "/app/other"} {
-			must(s.Node("n1").Pods.Put(t.Context(), "default/"+worker, workload.Pod{Image: name, NodeSelector: clusterparts.Labels{clusterparts.LabelHostname: worker}}))
+			must(s.Node("n1").Pods.Put(t.Context(), "default/"+worker, workload.Pod{
+				Image:        name,
+				NodeSelector: clusterparts.Labels{clusterparts.LabelHostname: worker},
+			}))
 		}
 		time.Sleep(30 * time.Second)
-		if holders := s.holders(p.layer); !slices.Equal(holders, []string{"n1", "n2"}) || s.members["n1"].Stats().Lacking > 0 {
+		holders := s.holders(p.layer)
+		if !slices.Equal(holders, []string{"n1", "n2"}) || s.members["n1"].Stats().Lacking > 0 {
 			t.Errorf("the layer is on %v: %+v", holders, s.members["n1"].Stats())
 		}
 		s.members["w1"].expectPull(app, p)
-		if _, err := s.members["w2"].images.Pull(t.Context(), app, image.PullOptions{}); !errors.Is(err, image.ErrDenied) {
+		if _, err := s.members["w2"].images.Pull(t.Context(), app, image.PullOptions{}); !errors.Is(err,
+			image.ErrDenied) {
 			t.Errorf("a worker without such a pod: %v", err)
 		}
 		if _, err := s.members["w1"].Push(t.Context(), app, "app:2"); !errors.Is(err, cluster.ErrNoStore) {
@@ -54,8 +59,14 @@ func TestWorkerPullsOnlyWhatItsPodsName(t *testing.T) {
 		expect(403, "w2", "w2", "GET /v2/app/manifests/1")
 		expect(404, "w2", "w2", "GET /v2/app/other/blobs/"+layer)
 		for _, request := range []string{
-			"DELETE /v2/app/manifests/1", "PUT /v2/app/manifests/1", "POST /v2/app/blobs/uploads/", "GET /v2/app/blobs/uploads/1", "GET /v2/app/tags/list",
-			"GET /copies/" + layer, "PUT /copies/" + layer, "GET /layers/" + layer + "/host",
+			"DELETE /v2/app/manifests/1",
+			"PUT /v2/app/manifests/1",
+			"POST /v2/app/blobs/uploads/",
+			"GET /v2/app/blobs/uploads/1",
+			"GET /v2/app/tags/list",
+			"GET /copies/" + layer,
+			"PUT /copies/" + layer,
+			"GET /layers/" + layer + "/host",
 		} {
 			expect(403, "w1", "w1", request)
 		}

@@ -14,10 +14,13 @@ import (
 
 // installed is what the packages' own scripts would have made.
 var installed = fstest.MapFS{
-	"etc/passwd": {Mode: 0o644, Data: []byte("root:x:0:0::/root:/bin/sh\npostgres:x:999:999::/var/lib/postgresql:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n")},
-	"etc/group":  {Mode: 0o644, Data: []byte("root:x:0:\npostgres:x:999:\nnogroup:x:65534:\n")},
-	"etc":        {Mode: fs.ModeDir | 0o755},
-	"tmp":        {Mode: fs.ModeDir | fs.ModeSticky | 0o777},
+	"etc/passwd": {
+		Mode: 0o644,
+		Data: []byte("root:x:0:0::/root:/bin/sh\npostgres:x:999:999::/var/lib/postgresql:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n"),
+	},
+	"etc/group": {Mode: 0o644, Data: []byte("root:x:0:\npostgres:x:999:\nnogroup:x:65534:\n")},
+	"etc":       {Mode: fs.ModeDir | 0o755},
+	"tmp":       {Mode: fs.ModeDir | fs.ModeSticky | 0o777},
 }
 
 // startPostgres does what the official image's entry point does, also the chmod that undoes an fsGroup.
@@ -35,16 +38,28 @@ func (s *site) pushImages() {
 	postgres := s.unpackPackages("postgres")
 	bin := must(fs.Glob(postgres, "usr/lib/postgresql/*/bin"))[0]
 	s.push(s.machines[0], "postgres:1", v1.ImageConfig{
-		Env: []string{path + ":/" + bin}, Entrypoint: []string{"sh", "-c", startPostgres, "postgres"}, StopSignal: "SIGINT",
+		Env:        []string{path + ":/" + bin},
+		Entrypoint: []string{"sh", "-c", startPostgres, "postgres"},
+		StopSignal: "SIGINT",
 	}, postgres, installed)
-	s.push(s.machines[1], "redis:1", v1.ImageConfig{Env: []string{path}, Entrypoint: []string{"redis-server"}, User: "nobody"},
+	s.push(s.machines[1], "redis:1", v1.ImageConfig{
+		Env:        []string{path},
+		Entrypoint: []string{"redis-server"},
+		User:       "nobody",
+	},
 		s.unpackPackages("redis"), installed)
-	s.push(s.machines[2], "nginx:1", v1.ImageConfig{Env: []string{path}, Cmd: []string{"nginx", "-g", "daemon off;"}, StopSignal: "SIGQUIT"},
+	s.push(s.machines[2], "nginx:1", v1.ImageConfig{
+		Env:        []string{path},
+		Cmd:        []string{"nginx", "-g", "daemon off;"},
+		StopSignal: "SIGQUIT",
+	},
 		s.unpackPackages("nginx"), installed)
 	for i, version := range []string{"1", "2"} {
 		dir := s.TempDir()
-		s.run(exec.Command("env", "CGO_ENABLED=0", "go", "build", "-ldflags=-s -X main.version="+version, "-o", dir, "./testdata/shop"))
-		s.push(s.machines[i], "shop:"+version, v1.ImageConfig{Entrypoint: []string{"/shop"}, User: "65532"}, os.DirFS(dir))
+		s.run(exec.Command("env", "CGO_ENABLED=0", "go", "build", "-ldflags=-s -X main.version="+version, "-o", dir,
+			"./testdata/shop"))
+		s.push(s.machines[i], "shop:"+version, v1.ImageConfig{Entrypoint: []string{"/shop"}, User: "65532"},
+			os.DirFS(dir))
 	}
 }
 
@@ -63,7 +78,8 @@ func (s *site) unpackPackages(image string) fs.FS {
 func (s *site) push(to *machine, name string, config v1.ImageConfig, layers ...fs.FS) {
 	archive := imagetest.Archive(s, config, layers...)
 	s.must(s.world.Do(func() error {
-		s.run(exec.Command("skopeo", "--insecure-policy", "copy", "--dest-cert-dir", s.dir+"/trust", "--dest-creds", pusher.Name+":"+pusher.Password,
+		s.run(exec.Command("skopeo", "--insecure-policy", "copy", "--dest-cert-dir", s.dir+"/trust",
+			"--dest-creds", pusher.Name+":"+pusher.Password,
 			"docker-archive:"+archive, "docker://"+to.addr+":5000/"+name))
 		return nil
 	}))

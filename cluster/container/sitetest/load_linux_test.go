@@ -15,8 +15,9 @@ import (
 
 const host = "shop.example.com"
 
-// visitor is a client that checks the certificate, and finds the host at some addresses. As with several records in DNS, it takes them
-// in turn, and the next if it gets no connection. It repeats no request, but for what package net/http does by itself.
+// visitor is a client that checks the certificate, and finds the host at some addresses. As with several records in
+// DNS, it takes them in turn, and the next if it gets no connection. It repeats no request, but for what package
+// net/http does by itself.
 type visitor struct{ *http.Transport }
 
 func (s *site) newVisitor(protocol string, addrs ...string) visitor {
@@ -26,7 +27,11 @@ func (s *site) newVisitor(protocol string, addrs ...string) visitor {
 		for i := range addrs {
 			c, err := s.world.DialContext(ctx, "tcp", addrs[(first+i)%len(addrs)]+":443")
 			if err == nil {
-				secure := tls.Client(c, &tls.Config{ServerName: host, RootCAs: s.authority.Pool(), NextProtos: []string{protocol}})
+				secure := tls.Client(c, &tls.Config{
+					ServerName: host,
+					RootCAs:    s.authority.Pool(),
+					NextProtos: []string{protocol},
+				})
 				if err = secure.HandshakeContext(ctx); err == nil {
 					return secure, nil
 				}
@@ -67,8 +72,8 @@ func (o *orders) place(ctx context.Context, v visitor) (string, error) {
 	return text, err
 }
 
-// underLoad runs a step while six visitors ask for the page and place orders in turn: by HTTP/2, by HTTP/1.1, and with a connection for
-// each request. Any failed request fails the test.
+// underLoad runs a step while six visitors ask for the page and place orders in turn: by HTTP/2, by HTTP/1.1, and with
+// a connection for each request. Any failed request fails the test.
 func (s *site) underLoad(name string, placed *orders, addrs []string, do func()) {
 	s.Helper()
 	var wg sync.WaitGroup
@@ -91,7 +96,8 @@ func (s *site) underLoad(name string, placed *orders, addrs []string, do func())
 				}
 				cancel()
 				if err != nil && failures.Add(1) <= 10 {
-					s.Errorf("%s: at %s, request %d of visitor %d has failed: %v", name, began.Format("15:04:05.000"), turn, i, err)
+					s.Errorf("%s: at %s, request %d of visitor %d has failed: %v",
+						name, began.Format("15:04:05.000"), turn, i, err)
 				}
 				requests.Add(1)
 				slowest[i] = max(slowest[i], time.Since(began))
@@ -109,7 +115,8 @@ func (s *site) underLoad(name string, placed *orders, addrs []string, do func())
 		s.Helper()
 		ended.Store(true)
 		wg.Wait()
-		s.Logf("%s: %d requests, %d failed; each visitor's slowest: %v", name, requests.Load(), failures.Load(), slowest)
+		s.Logf("%s: %d requests, %d failed; each visitor's slowest: %v",
+			name, requests.Load(), failures.Load(), slowest)
 	}()
 	awaitRequests()
 	s.step(name, do)

@@ -49,12 +49,23 @@ func runNode(name, addr, dir string) error {
 	stopping, _ := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	logger := slog.New(slog.NewTextHandler(os.Stderr, nil)).With("on", name)
 	rt := must(container.Open(container.Config{Dir: dir + "/containers", Logger: logger}))
-	images := must(registry.Open(registry.Config{Dir: dir + "/registry", Images: rt.Images(), Users: []registry.User{pusher}, Logger: logger}))
+	images := must(registry.Open(registry.Config{
+		Dir:    dir + "/registry",
+		Images: rt.Images(),
+		Users:  []registry.User{pusher},
+		Logger: logger,
+	}))
 	n := must(cluster.Open(cluster.Config{
-		Name: name, Dir: dir + "/node", Listen: addr + ":7000", Join: storeAddrs(), BootstrapExpect: len(machineAddrs), Logger: logger,
-		TLS:        must(raftstore.LoadTLS(dir+"/node.crt", dir+"/node.key", dir+"/../trust/ca.crt", logger)),
-		PodNetwork: cluster.PodNetwork{Mode: cluster.Namespaces},
-		Tune:       func(p *cluster.Parts) { p.Forward.ResolvConf = dir + "/resolv.conf" }, // missing: the site has no way out
+		Name:            name,
+		Dir:             dir + "/node",
+		Listen:          addr + ":7000",
+		Join:            storeAddrs(),
+		BootstrapExpect: len(machineAddrs),
+		Logger:          logger,
+		TLS:             must(raftstore.LoadTLS(dir+"/node.crt", dir+"/node.key", dir+"/../trust/ca.crt", logger)),
+		PodNetwork:      cluster.PodNetwork{Mode: cluster.Namespaces},
+		// Missing: the site has no way out.
+		Tune: func(p *cluster.Parts) { p.Forward.ResolvConf = dir + "/resolv.conf" },
 		Addons: []cluster.Addon{
 			rt.Addon(), images.Addon(), ingress.Addon(ingress.Config{Service: "default/gateways"}),
 			loadbalancer.Addon(loadbalancer.Config{Pool: []netip.Prefix{netip.MustParsePrefix(balancedAddr + "/32")}}),

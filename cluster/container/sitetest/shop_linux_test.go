@@ -133,7 +133,8 @@ func (s *site) countPrograms() map[string][]int {
 	for _, m := range s.machines {
 		for _, name := range []string{"postgres", "redis-server", "nginx", "shop"} {
 			for _, pid := range m.processes(name) {
-				if status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid)); strings.Contains(string(status), "\t1\nNSpgid:") {
+				status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+				if strings.Contains(string(status), "\t1\nNSpgid:") {
 					found[name] = append(found[name], pid)
 				}
 			}
@@ -142,8 +143,8 @@ func (s *site) countPrograms() map[string][]int {
 	return found
 }
 
-// awaitSettledPods returns when just the wanted pods run, and are ready. The result says for each its restarts and address, and for
-// each program its processes.
+// awaitSettledPods returns when just the wanted pods run, and are ready. The result says for each its restarts and
+// address, and for each program its processes.
 func (s *site) awaitSettledPods() (all map[string]string) {
 	s.Helper()
 	s.eventually("the pods have settled", func(ctx context.Context) error {

@@ -119,11 +119,13 @@ func (s *site) writeFile(path string, data []byte) {
 	s.must(errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, data, 0o600)))
 }
 
-// plugIn returns a new network namespace on the switch. Its hardware address follows from addr, so it survives a reboot.
+// plugIn returns a new network namespace on the switch. Its hardware address follows from addr, so it survives a
+// reboot.
 func (s *site) plugIn(name, addr string) *netns.NS {
 	ns := must(netns.New())
 	s.must(errors.Join(netns.Veth(s.hub, name, ns, "eth0"), s.hub.Enslave(name, "br0")))
-	script := fmt.Sprintf("ip link set eth0 address 02:00:00:00:00:%s && ip addr add %s/24 dev eth0", addr[strings.LastIndex(addr, ".")+1:], addr)
+	script := fmt.Sprintf("ip link set eth0 address 02:00:00:00:00:%s && ip addr add %s/24 dev eth0",
+		addr[strings.LastIndex(addr, ".")+1:], addr)
 	s.must(ns.Do(exec.Command("sh", "-c", script).Run))
 	return ns
 }

@@ -1,5 +1,5 @@
-// Package agent runs the pods that are placed on a node, as a kubelet does. Each pod's key has a worker while there is something to
-// do. steps.go lists what is done for a pod before it runs.
+// Package agent runs the pods that are placed on a node, as a kubelet does. Each pod's key has a worker while there is
+// something to do. steps.go lists what is done for a pod before it runs.
 //
 // The agent knows the cluster only through its Config: a watch of its pods, and the few writes of [Reports].
 package agent
@@ -62,7 +62,8 @@ type Config struct {
 	OthersRunPods func() bool
 }
 
-// Reports are all that the agent writes. Each concerns one placement, and is as the method of workload.Pods with its name.
+// Reports are all that the agent writes. Each concerns one placement, and is as the method of workload.Pods with its
+// name.
 type Reports interface {
 	Report(ctx context.Context, p *workload.Pod, change func(*workload.PodStatus)) error
 	Release(ctx context.Context, p *workload.Pod, why string) (rev uint64, err error)
@@ -99,8 +100,20 @@ func New(cfg Config) (*Agent, error) {
 	if err != nil {
 		return nil, err
 	}
-	a := &Agent{cfg: cfg, pods: mirror.New(cfg.Pods), steps: ownSteps(), workers: map[string]*worker{}, records: records}
-	a.runs = &podrun.Node{Network: cfg.Dial, GoneBy: a.goneBy, ReportMetric: cfg.Reports.ReportMetric, Logger: cfg.Logger, Guards: cfg.Guards}
+	a := &Agent{
+		cfg:     cfg,
+		pods:    mirror.New(cfg.Pods),
+		steps:   ownSteps(),
+		workers: map[string]*worker{},
+		records: records,
+	}
+	a.runs = &podrun.Node{
+		Network:      cfg.Dial,
+		GoneBy:       a.goneBy,
+		ReportMetric: cfg.Reports.ReportMetric,
+		Logger:       cfg.Logger,
+		Guards:       cfg.Guards,
+	}
 	a.ctx, a.detach = context.WithCancelCause(context.Background())
 	a.open, a.close = context.WithCancel(context.Background())
 	return a, nil
@@ -150,7 +163,8 @@ func (a *Agent) Start(prefixes []netip.Prefix) {
 	}
 }
 
-// UsesClaim reports whether a pod that is placed here, or may still run here, has a claim. So it does while the agent cannot tell.
+// UsesClaim reports whether a pod that is placed here, or may still run here, has a claim. So it does while the agent
+// cannot tell.
 func (a *Agent) UsesClaim(ctx context.Context, c workload.Claim) bool {
 	if a.pods.CatchUp(ctx, 0) != nil {
 		return true

@@ -68,20 +68,34 @@ var prefix = netip.MustParsePrefix("127.64.1.0/24")
 // startAgent starts one that follows f and writes to reports. running says whether the pod does.
 func startAgent(t *testing.T, f *feed, reports agent.Reports) (a *agent.Agent, dirs poddir.Root, running *atomic.Bool) {
 	dirs, running = poddir.Root(t.TempDir()), new(atomic.Bool)
-	network, _ := podnet.Open(podnet.Config{PodNetwork: state.PodNetwork{Mode: state.Loopback, NodeBits: 8}, Barrier: f})
+	network, _ := podnet.Open(podnet.Config{
+		PodNetwork: state.PodNetwork{Mode: state.Loopback, NodeBits: 8},
+		Barrier:    f,
+	})
 	a, err := agent.New(agent.Config{
-		Node: "w1", Timings: timing.For(time.Minute), Probe: runner.ProbeTCP, Describe: func(*runner.Running) {},
-		Files: podfiles.New(podfiles.Config{}),
+		Node:     "w1",
+		Timings:  timing.For(time.Minute),
+		Probe:    runner.ProbeTCP,
+		Describe: func(*runner.Running) {},
+		Files:    podfiles.New(podfiles.Config{}),
 		Run: func(ctx context.Context, _ runner.Running) error {
 			running.Store(true)
 			defer running.Store(false)
 			<-ctx.Done()
 			return nil
 		},
-		Pods: mirror.Source[*workload.Pod]{Watch: f.pods.Watch, Sync: f.sync}, Reports: reports, WaitSettled: func(ctx context.Context, rev uint64, _ string, _ bool) error { return f.WaitEverywhere(ctx, rev) },
-		LeaseEnd: func() time.Time { return time.Now().Add(time.Second) }, Volumes: func(*workload.Pod) map[string]string { return nil },
+		Pods:    mirror.Source[*workload.Pod]{Watch: f.pods.Watch, Sync: f.sync},
+		Reports: reports,
+		WaitSettled: func(ctx context.Context, rev uint64, _ string, _ bool) error {
+			return f.WaitEverywhere(ctx, rev)
+		},
+		LeaseEnd:        func() time.Time { return time.Now().Add(time.Second) },
+		Volumes:         func(*workload.Pod) map[string]string { return nil },
 		WriteConditions: func(context.Context) error { return nil },
-		Network:         network, Dirs: dirs, Logs: &podlog.Logs{Root: dirs}, Logger: slog.New(slog.DiscardHandler),
+		Network:         network,
+		Dirs:            dirs,
+		Logs:            &podlog.Logs{Root: dirs},
+		Logger:          slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -162,7 +176,8 @@ func TestLateReportDoesNotUndoAnEviction(t *testing.T) {
 		time.Sleep(10 * time.Millisecond) // until the first probe
 		synctest.Wait()
 		f.hold.Store(true)
-		f.feed.Report(t.Context(), nil, func(s *workload.PodStatus) { s.Ready = false }) // as the leader may; the agent corrects it
+		// As the leader may; the agent corrects it.
+		f.feed.Report(t.Context(), nil, func(s *workload.PodStatus) { s.Ready = false })
 		synctest.Wait()
 		a.EvictForRoom(t.Context(), a.Evictable()[0].Pod, "it has used too much")
 		synctest.Wait()

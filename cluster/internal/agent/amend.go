@@ -19,13 +19,15 @@ var errNewImage = errors.New("its image was changed")
 
 // liveRow returns the row of a placement that is neither over nor stopping, or nil.
 func (w *worker) liveRow(p *workload.Pod) *workload.Pod {
-	if row, here := w.agent.pods.Get(w.key); here && row.Value.Status.Placement == p.Status.Placement && row.Value.Status.Stop == "" {
+	row, here := w.agent.pods.Get(w.key)
+	if here && row.Value.Status.Placement == p.Status.Placement && row.Value.Status.Stop == "" {
 		return row.Value
 	}
 	return nil
 }
 
-// amendments returns a text that changes when a run has to look at the row, or a start that has failed is worth another try.
+// amendments returns a text that changes when a run has to look at the row, or a start that has failed is worth another
+// try.
 func (w *worker) amendments() string {
 	row, here := w.agent.pods.Get(w.key)
 	if !here {
@@ -75,7 +77,8 @@ func (s *runSupervisor) followImages() {
 	s.mu.Unlock()
 	if g != nil {
 		g.noteImages()
-	} else if row.Image != s.record.Image && (!needsGroup(row) || !s.agent.cfg.RunsImages) { // a group is about to begin, and looks by itself
+	} else if row.Image != s.record.Image && (!needsGroup(row) || !s.agent.cfg.RunsImages) {
+		// A group is about to begin, and looks by itself.
 		s.failure = errNewImage
 		s.changeStatus(func(status *workload.PodStatus) { status.Ready, status.Message = false, errNewImage.Error() })
 		s.beginStop(errNewImage)
@@ -122,7 +125,12 @@ func (w *worker) failOverdue(p *workload.Pod) {
 	w.stopLeftover(p)
 	if !w.mayRun {
 		w.record = cmp.Or(w.record, p)
-		w.recordEnd(workload.Failed, &workload.Exit{Code: 137, Reason: "DeadlineExceeded", Message: "it was on its node for longer than its deadline", Time: now()})
+		w.recordEnd(workload.Failed, &workload.Exit{
+			Code:    137,
+			Reason:  "DeadlineExceeded",
+			Message: "it was on its node for longer than its deadline",
+			Time:    now(),
+		})
 	}
 }
 

@@ -49,7 +49,14 @@ func newContainer(g *group, spec workload.Container, isInit bool, record contain
 		spec.PostStart, spec.PreStop = nil, nil
 	}
 	record.Done = record.Done && record.Exit != nil
-	c := &container{Container: spec, group: g, isInit: isInit, record: record, up: make(chan struct{}), ended: make(chan struct{})}
+	c := &container{
+		Container: spec,
+		group:     g,
+		isInit:    isInit,
+		record:    record,
+		up:        make(chan struct{}),
+		ended:     make(chan struct{}),
+	}
 	c.amended = make(chan struct{}, 1)
 	c.ctx, c.stop = context.WithCancelCause(context.Background())
 	c.begin, c.markUp = sync.OnceFunc(func() { go c.keepRunning() }), sync.OnceFunc(func() { close(c.up) })
@@ -105,7 +112,8 @@ func (c *container) noteEnd(exit *workload.Exit, err error) {
 	case err != nil:
 		c.status.Message, c.status.Reason = events.Shorten("it cannot start: "+err.Error()), waitReason(err)
 	case exit == nil:
-	case !c.Sidecar && exit.Reason != reasonNewImage && (restart == workload.Never || exit.Code == 0 && (c.isInit || restart == workload.OnFailure)):
+	case !c.Sidecar && exit.Reason != reasonNewImage &&
+		(restart == workload.Never || exit.Code == 0 && (c.isInit || restart == workload.OnFailure)):
 		c.record.Exit, c.record.Done = exit, true
 	default:
 		c.group.worker.agent.restarts.Add(1)
@@ -123,13 +131,18 @@ func (c *container) describe() (r runner.Running, err error) {
 	if r.Resumed {
 		r.Image = cmp.Or(c.record.Image, r.Image)
 	}
-	r.Status.Restarts, r.Status.Ready, r.Status.Exit, r.Status.Containers = c.record.Restarts, c.status.Ready, c.record.Exit, nil
+	r.Status.Restarts = c.record.Restarts
+	r.Status.Ready = c.status.Ready
+	r.Status.Exit = c.record.Exit
+	r.Status.Containers = nil
 	if c.Name != c.group.r.MainName() {
 		r.StateDir = w.agent.cfg.Logs.Dir(w.key, c.Name)
 		err = os.MkdirAll(r.StateDir, 0o755)
 	}
 	if err == nil {
-		err = awaitSources(c.ctx, c.say, func(ctx context.Context) error { return w.agent.cfg.Files.SetVariables(ctx, &r) })
+		err = awaitSources(c.ctx, c.say, func(ctx context.Context) error {
+			return w.agent.cfg.Files.SetVariables(ctx, &r)
+		})
 	}
 	if c.ctx.Err() != nil {
 		err = nil
@@ -236,7 +249,9 @@ func (c *container) runOnce() (*workload.Exit, error) {
 }
 
 // watch follows the start of a run with its hook and its probes.
-func (c *container) watch(ctx context.Context, wg *sync.WaitGroup, r runner.Running, run *podrun.Run, unhealthy chan<- error) {
+func (c *container) watch(
+	ctx context.Context, wg *sync.WaitGroup, r runner.Running, run *podrun.Run, unhealthy chan<- error,
+) {
 	g := c.group
 	if !run.AwaitStart(ctx) {
 		return
@@ -261,7 +276,13 @@ func (c *container) watch(ctx context.Context, wg *sync.WaitGroup, r runner.Runn
 	if !c.Sidecar {
 		c.markUp()
 	}
-	p := &prober{r: new(r), run: run, changeStatus: c.changeStatus, afterStartup: c.markUp, fallback: g.worker.agent.cfg.Probe}
+	p := &prober{
+		r:            new(r),
+		run:          run,
+		changeStatus: c.changeStatus,
+		afterStartup: c.markUp,
+		fallback:     g.worker.agent.cfg.Probe,
+	}
 	p.pretends = g.worker.agent.cfg.Pretends
 	p.r.Init, p.r.Containers = g.r.Init, g.r.Containers
 	if c.Name != g.r.MainName() { // the node's probe leaves out their ports

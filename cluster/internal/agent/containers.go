@@ -23,7 +23,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
 
-// group is one call of runner.RunContainers: it starts a pod's containers in their order, and stops them in the opposite one.
+// group is one call of runner.RunContainers: it starts a pod's containers in their order, and stops them in the
+// opposite one.
 type group struct {
 	worker     *worker
 	r          runner.Running
@@ -34,7 +35,8 @@ type group struct {
 	cause      func() error // why its containers are stopped
 	isDebug    bool         // it has one of Pod.Debug, whose status is its only record
 
-	mu sync.Mutex // for the fields of the containers that say so; held while their record is written, to keep the writes in order
+	// For the fields of the containers that say so; held while their record is written, to keep the writes in order.
+	mu sync.Mutex
 }
 
 // groupRecord lets the next node process go on where this one was. Like the pod's record it is not synced.
@@ -84,16 +86,27 @@ func (w *worker) forgetRun(container string) {
 	}
 }
 
-func (w *worker) newGroup(ctx context.Context, r runner.Running, outer *podrun.Run, run func(context.Context, runner.Running) error) *group {
-	g := &group{worker: w, r: r, recorded: w.record, outer: outer, run: run, cause: func() error { return cmp.Or(context.Cause(ctx), context.Canceled) }}
+func (w *worker) newGroup(
+	ctx context.Context, r runner.Running, outer *podrun.Run, run func(context.Context, runner.Running) error,
+) *group {
+	g := &group{
+		worker:   w,
+		r:        r,
+		recorded: w.record,
+		outer:    outer,
+		run:      run,
+		cause:    func() error { return cmp.Or(context.Cause(ctx), context.Canceled) },
+	}
 	var saved groupRecord
-	if data, err := os.ReadFile(filepath.Join(r.StateDir, groupRecordFile)); err != nil || json.Unmarshal(data, &saved) != nil {
+	data, err := os.ReadFile(filepath.Join(r.StateDir, groupRecordFile))
+	if err != nil || json.Unmarshal(data, &saved) != nil {
 		saved = groupRecord{Boot: "unknown", Containers: map[string]containerRecord{}}
 		for _, s := range r.Status.Containers { // a crash of the machine has damaged it
 			saved.Containers[s.Name] = containerRecord{Restarts: s.Restarts, Exit: s.Exit}
 		}
 	}
-	rebooted := outer.RepeatsInit() || !strings.HasPrefix(bootID(), saved.Boot) // an older record has only the kernel's id
+	// An older record has only the kernel's id.
+	rebooted := outer.RepeatsInit() || !strings.HasPrefix(bootID(), saved.Boot)
 	for i, spec := range r.AllContainers() {
 		c := newContainer(g, spec, i < len(r.Init), saved.Containers[spec.Name])
 		c.record.Hooked = c.record.Hooked && !rebooted
@@ -102,7 +115,8 @@ func (w *worker) newGroup(ctx context.Context, r runner.Running, outer *podrun.R
 			w.forgetRun(c.Name)
 		}
 		c.resumes = c.record.Live && !rebooted
-		if j := slices.IndexFunc(r.Status.Containers, func(s workload.ContainerStatus) bool { return s.Name == spec.Name }); j >= 0 && c.resumes {
+		j := slices.IndexFunc(r.Status.Containers, func(s workload.ContainerStatus) bool { return s.Name == spec.Name })
+		if j >= 0 && c.resumes {
 			c.status.Ready, c.status.Started = r.Status.Containers[j].Ready && r.Resumed, r.Status.Containers[j].Started
 		}
 		g.containers = append(g.containers, c)
@@ -183,7 +197,8 @@ func (g *group) stopInOrder() {
 	}
 }
 
-// save is update for a change of a record. A record that cannot be written costs a repeated run after a restart of the node.
+// save is update for a change of a record. A record that cannot be written costs a repeated run after a restart of the
+// node.
 func (g *group) save(change func()) {
 	g.update(func() {
 		change()
@@ -232,10 +247,17 @@ func (g *group) update(change func()) {
 // addTo is called with the group's lock.
 func (c *container) addTo(sum *workload.PodStatus) {
 	s := workload.ContainerStatus{
-		Name: c.Name, Running: c.running, Ready: c.status.Ready, Restarts: c.record.Restarts, Exit: c.record.Exit, Message: c.status.Message,
-		Started: c.status.Started, Reason: c.status.Reason,
+		Name:     c.Name,
+		Running:  c.running,
+		Ready:    c.status.Ready,
+		Restarts: c.record.Restarts,
+		Exit:     c.record.Exit,
+		Message:  c.status.Message,
+		Started:  c.status.Started,
+		Reason:   c.status.Reason,
 	}
-	sum.Containers, sum.Restarts, sum.Unenforced = append(sum.Containers, s), sum.Restarts+s.Restarts, append(sum.Unenforced, c.status.Unenforced...)
+	sum.Containers, sum.Restarts, sum.Unenforced =
+		append(sum.Containers, s), sum.Restarts+s.Restarts, append(sum.Unenforced, c.status.Unenforced...)
 	prepared := c.isInit && c.record.Done && s.Exit.Code == 0
 	if s.Exit != nil && !prepared && (sum.Exit == nil || s.Exit.Time.After(sum.Exit.Time)) {
 		sum.Exit = s.Exit

@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
 
-// The node evicts for lack of room by its own decision. Killing the pod and removing its files need no store, which may be waiting
-// for just that.
+// The node evicts for lack of room by its own decision. Killing the pod and removing its files need no store, which may
+// be waiting for just that.
 
 // eviction concerns the worker's present placement.
 type eviction struct {
@@ -26,7 +26,8 @@ type eviction struct {
 	markFreed func()
 }
 
-// Evictable returns the pods whose eviction could make room. Of a finished pod only the files can go, and its log stays.
+// Evictable returns the pods whose eviction could make room. Of a finished pod only the files can go, and its log
+// stays.
 func (a *Agent) Evictable() (pods []pressure.Pod) {
 	unmeasured := func() runner.Usage { return runner.Usage{} }
 	a.mu.Lock()
@@ -52,12 +53,14 @@ func (a *Agent) Evictable() (pods []pressure.Pod) {
 	return pods
 }
 
-// EvictForRoom kills one of the Evictable pods at once, and waits until its files are gone or ctx ends. why says what it has used.
+// EvictForRoom kills one of the Evictable pods at once, and waits until its files are gone or ctx ends. why says what
+// it has used.
 func (a *Agent) EvictForRoom(ctx context.Context, p *workload.Pod, why string) {
 	work := a.cfg.Dirs.Work(p.Key())
 	a.mu.Lock()
 	w := a.workers[p.Key()]
-	if p.Finished() && a.records[p.Key()] == p { // under the lock, since the next pod with that key gets the same directory
+	if p.Finished() && a.records[p.Key()] == p {
+		// Under the lock, since the next pod with that key gets the same directory.
 		if os.Rename(work, work+".discarded") != nil { // as on a full disk
 			a.removeFiles(p.Key(), work)
 		}
@@ -123,11 +126,16 @@ func (w *worker) obeyEviction(p *workload.Pod) {
 		w.moveAway(ctx, p, e.why, func(s *workload.PodStatus) { s.Evictions++ })
 		return
 	}
-	w.recordEnd(workload.Failed, &workload.Exit{Code: 137, Reason: "Evicted", Message: events.Shorten("Evicted: " + e.why), Time: time.Now().UTC()})
+	w.recordEnd(workload.Failed, &workload.Exit{
+		Code:    137,
+		Reason:  "Evicted",
+		Message: events.Shorten("Evicted: " + e.why),
+		Time:    time.Now().UTC(),
+	})
 }
 
-// awaitConditions returns when the node's row has its shortage, or ctx has ended. The scheduler sees a pod without a node only after
-// all earlier changes of nodes, so it does not send the pod back.
+// awaitConditions returns when the node's row has its shortage, or ctx has ended. The scheduler sees a pod without a
+// node only after all earlier changes of nodes, so it does not send the pod back.
 func (w *worker) awaitConditions(ctx context.Context) {
 	wait := retry.Backoff{First: 20 * time.Millisecond, Max: w.agent.cfg.Timings.Lease}
 	for w.agent.cfg.WriteConditions(ctx) != nil && retry.Sleep(ctx, wait.Next()) {
@@ -135,14 +143,16 @@ func (w *worker) awaitConditions(ctx context.Context) {
 	}
 }
 
-// delayEvicted is the first step. The pod will probably do the same to this node, and must not keep all of them short of room.
+// delayEvicted is the first step. The pod will probably do the same to this node, and must not keep all of them short
+// of room.
 func (w *worker) delayEvicted(ctx context.Context, r *runner.Running) error {
 	if r.Status.Evictions <= 0 || len(r.Status.Addrs) > 0 {
 		return nil
 	}
 	delay := min(10*time.Second<<min(r.Status.Evictions-1, 5), 5*time.Minute)
 	w.changeStatus(func(s *workload.PodStatus) {
-		s.Message = fmt.Sprintf("it waits %v, since it was evicted for using too much disk or memory (eviction %d)", delay, s.Evictions)
+		s.Message = fmt.Sprintf("it waits %v, since it was evicted for using too much disk or memory (eviction %d)",
+			delay, s.Evictions)
 	})
 	retry.Sleep(ctx, delay)
 	return nil

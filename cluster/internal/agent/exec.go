@@ -15,7 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/runner"
 )
 
-// escapeReferences keeps a runner from expanding $(NAME), which Kubernetes does only in the commands of containers and probes.
+// escapeReferences keeps a runner from expanding $(NAME), which Kubernetes does only in the commands of containers and
+// probes.
 func escapeReferences(command []string) []string {
 	escaped := make([]string, len(command))
 	for i, word := range command {

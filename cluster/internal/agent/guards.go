@@ -21,7 +21,11 @@ func (w *worker) reportRefusal(refusal error) {
 		w.log.Warn("pod cannot start", "pod", w.key, "error", refusal)
 	}
 	w.changeStatus(func(s *workload.PodStatus) {
-		s.Phase, s.Ready, s.Started, s.Message, s.Reason = workload.Starting, false, time.Time{}, message, waitReason(refusal)
+		s.Phase = workload.Starting
+		s.Ready = false
+		s.Started = time.Time{}
+		s.Message = message
+		s.Reason = waitReason(refusal)
 	})
 }
 

@@ -29,7 +29,8 @@ type attempts struct {
 	backoff      retry.Backoff
 }
 
-// moveAway asks for the pod to be rescheduled, with a note in its status. It returns when ctx ends, which the answer brings about.
+// moveAway asks for the pod to be rescheduled, with a note in its status. It returns when ctx ends, which the answer
+// brings about.
 func (w *worker) moveAway(ctx context.Context, p *workload.Pod, why string, note func(*workload.PodStatus)) {
 	why = events.Shorten(why)
 	w.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Message = false, why; note(s) })
@@ -46,11 +47,13 @@ func (w *worker) moveAway(ctx context.Context, p *workload.Pod, why string, note
 	}
 }
 
-// pauseOrMove waits before the next attempt. A pod that has not got as far as to start for a whole Failover goes to another node, if it
-// can. One that is back on a node that it has left for that reason probably starts nowhere, so it stays longer.
+// pauseOrMove waits before the next attempt. A pod that has not got as far as to start for a whole Failover goes to
+// another node, if it can. One that is back on a node that it has left for that reason probably starts nowhere, so it
+// stays longer.
 func (w *worker) pauseOrMove(ctx context.Context, p *workload.Pod, pause time.Duration) {
 	cfg, tried := &w.agent.cfg, &w.attempts
-	if tried.run != nil && !tried.run.IsStarting() || w.mayRun || p.DeleteOnEviction || p.Origin.Kind == workload.DaemonSet || len(cfg.Volumes(p)) > 0 {
+	if tried.run != nil && !tried.run.IsStarting() || w.mayRun || p.DeleteOnEviction ||
+		p.Origin.Kind == workload.DaemonSet || len(cfg.Volumes(p)) > 0 {
 		tried.failingSince = time.Time{}
 		retry.Sleep(ctx, pause)
 		return
@@ -93,9 +96,9 @@ func (w *worker) noteRun(run *podrun.Run) {
 	}
 }
 
-// leaveOldAddress is a step for pods that share the machine's addresses. A placement keeps the addresses that it has, so the pod needs a
-// new one if the machine has come back with others. Of the second family a machine often has several, and the pod's is as good as
-// the one that the node has chosen this time.
+// leaveOldAddress is a step for pods that share the machine's addresses. A placement keeps the addresses that it has,
+// so the pod needs a new one if the machine has come back with others. Of the second family a machine often has
+// several, and the pod's is as good as the one that the node has chosen this time.
 func (w *worker) leaveOldAddress(ctx context.Context, r *runner.Running) error {
 	if w.agent.cfg.SharedAddrs == nil || len(r.Status.Addrs) == 0 {
 		return nil
@@ -104,7 +107,8 @@ func (w *worker) leaveOldAddress(ctx context.Context, r *runner.Running) error {
 	for i, addr := range r.Status.Addrs {
 		knowsFamily := slices.ContainsFunc(now, func(a netip.Addr) bool { return a.Is4() == addr.Is4() })
 		if !slices.Contains(now, addr) && (i == 0 || knowsFamily && !w.agent.canBind(ctx, addr)) && ctx.Err() == nil {
-			w.moveAway(ctx, &r.Pod, fmt.Sprintf("node %s no longer has the address %v", w.agent.cfg.Node, addr), func(*workload.PodStatus) {})
+			w.moveAway(ctx, &r.Pod, fmt.Sprintf("node %s no longer has the address %v", w.agent.cfg.Node, addr),
+				func(*workload.PodStatus) {})
 		}
 	}
 	return nil

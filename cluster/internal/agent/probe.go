@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// A runner has this much time to call HoldProbes before the first check. A function may never call it, so the first is short. One that
-// runs images does, and a busy machine must not make a pod ready that has not been pulled.
+// A runner has this much time to call HoldProbes before the first check. A function may never call it, so the first is
+// short. One that runs images does, and a busy machine must not make a pod ready that has not been pulled.
 const (
 	headStart      = time.Millisecond
 	imageHeadStart = 3 * time.Second
@@ -38,8 +38,17 @@ type prober struct {
 }
 
 // probePod starts the probes. The error of a startup or liveness probe that fails goes to unhealthy.
-func (w *worker) probePod(ctx context.Context, wg *sync.WaitGroup, r *runner.Running, run *podrun.Run, unhealthy func(error)) {
-	p := &prober{r: r, run: run, fallback: w.agent.cfg.Probe, afterStartup: func() {}, began: time.Now(), pretends: w.agent.cfg.Pretends}
+func (w *worker) probePod(
+	ctx context.Context, wg *sync.WaitGroup, r *runner.Running, run *podrun.Run, unhealthy func(error),
+) {
+	p := &prober{
+		r:            r,
+		run:          run,
+		fallback:     w.agent.cfg.Probe,
+		afterStartup: func() {},
+		began:        time.Now(),
+		pretends:     w.agent.cfg.Pretends,
+	}
 	p.changeStatus = func(change func(*workload.PodStatus)) {
 		w.changeStatus(func(s *workload.PodStatus) {
 			if ctx.Err() == nil { // a group may have taken over
@@ -145,7 +154,8 @@ func (p *prober) awaitStartup(ctx context.Context) error {
 	}
 	for from := time.Now(); ; {
 		err := p.check(ctx, probe)
-		if err == nil || time.Since(from)/probePeriod(probe) >= time.Duration(probeFailures(probe)) || !p.pauseWhileStarting(ctx, probe, from) {
+		if err == nil || time.Since(from)/probePeriod(probe) >= time.Duration(probeFailures(probe)) ||
+			!p.pauseWhileStarting(ctx, probe, from) {
 			return err
 		}
 	}
@@ -204,7 +214,8 @@ func (p *prober) followReadiness(ctx context.Context, wg *sync.WaitGroup, probe 
 }
 
 func (p *prober) checkReadiness(ctx context.Context, c *readinessChecks) {
-	if c.lateHold != nil && p.run.IsStarting() { // the head start was too short, so the checks have passed before there was a pod
+	if c.lateHold != nil && p.run.IsStarting() {
+		// The head start was too short, so the checks have passed before there was a pod.
 		c.ready, c.passed, c.streak = false, false, 0
 		p.reportReadiness(false, nil, 0)
 	}

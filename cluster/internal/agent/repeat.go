@@ -9,7 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/chans"
 )
 
-// repeater is a loop that has no goroutine while it pauses. That of a probe would keep the large stack of its last check.
+// repeater is a loop that has no goroutine while it pauses. That of a probe would keep the large stack of its last
+// check.
 type repeater struct {
 	ctx context.Context
 	wg  *sync.WaitGroup
@@ -18,8 +19,8 @@ type repeater struct {
 	timer *time.Timer
 }
 
-// newRepeater calls round after each pause. A round ends with a call of pause or of end. wg waits for that end, or for that of ctx.
-// The first pause is the caller's to begin.
+// newRepeater calls round after each pause. A round ends with a call of pause or of end. wg waits for that end, or for
+// that of ctx. The first pause is the caller's to begin.
 func newRepeater(ctx context.Context, wg *sync.WaitGroup, round func(*repeater)) *repeater {
 	r := &repeater{ctx: ctx, wg: wg}
 	wg.Add(1)

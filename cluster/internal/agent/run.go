@@ -20,7 +20,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// defaultStopDelay covers the connections that were sent to a pod just before it left its services, and are still on their way.
+// defaultStopDelay covers the connections that were sent to a pod just before it left its services, and are still on
+// their way.
 const defaultStopDelay = 100 * time.Millisecond
 
 // runSupervisor watches one call of Config.Run. It has no goroutine until it is woken.
@@ -47,9 +48,11 @@ type runSupervisor struct {
 	debugged  int              // how many of Pod.Debug it has begun
 }
 
-// beginRun makes the call of bindRunner once, and passes the results of endRun to then, in another goroutine. The caller has to wake the
-// supervisor when the verdict changes or the agent stops.
-func (w *worker) beginRun(p *workload.Pod, r *runner.Running, call func(context.Context) error, then func(*workload.Exit, error)) *runSupervisor {
+// beginRun makes the call of bindRunner once, and passes the results of endRun to then, in another goroutine. The
+// caller has to wake the supervisor when the verdict changes or the agent stops.
+func (w *worker) beginRun(
+	p *workload.Pod, r *runner.Running, call func(context.Context) error, then func(*workload.Exit, error),
+) *runSupervisor {
 	s := &runSupervisor{
 		worker: w, placed: p, output: w.agent.cfg.Logs.Writer(p), then: then,
 		killed: make(chan struct{}), ended: make(chan error, 1), unhealthy: make(chan error, 1),
@@ -72,7 +75,8 @@ func (w *worker) beginRun(p *workload.Pod, r *runner.Running, call func(context.
 		s.beginStop(context.Canceled)
 		s.obeyVerdict()
 	}
-	if dirs := w.agent.cfg.Dirs; p.AtMostOne && s.stopping && dirs.HasStopped(w.key) { // its replacement may run, and a function need not look at its context
+	if dirs := w.agent.cfg.Dirs; p.AtMostOne && s.stopping && dirs.HasStopped(w.key) {
+		// Its replacement may run, and a function need not look at its context.
 		call = func(context.Context) error { return nil }
 	} else if p.AtMostOne {
 		dirs.MarkStopped(w.key, false)
@@ -113,8 +117,8 @@ func (s *runSupervisor) withdraw() {
 	}
 }
 
-// endRun takes Run's result. It returns how the pod ended by itself or for a failed probe, and nil if the node stopped it.
-// If the runner refuses the pod for a guard, the pod has not run, and the error says why.
+// endRun takes Run's result. It returns how the pod ended by itself or for a failed probe, and nil if the node stopped
+// it. If the runner refuses the pod for a guard, the pod has not run, and the error says why.
 func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 	w, closing := s.worker, errors.Is(context.Cause(s.ctx), runner.ErrNodeClosed)
 	s.stop(nil)
@@ -124,7 +128,8 @@ func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 		s.output.MarkEndOfRun()
 	}
 	exit = describeExit(err, s.failure)
-	exit.Started, exit.TerminationMessage = cmp.Or(w.currentStatus().Started, s.current.Since()), s.current.TerminationMessage(exit.Code != 0)
+	exit.Started, exit.TerminationMessage =
+		cmp.Or(w.currentStatus().Started, s.current.Since()), s.current.TerminationMessage(exit.Code != 0)
 	if w.group != nil && len(w.group.containers) == 1 && w.group.containers[0].record.Done {
 		own := w.group.containers[0].record.Exit // the status lists no single container
 		exit.Started, exit.TerminationMessage = own.Started, own.TerminationMessage
@@ -152,7 +157,9 @@ func (w *worker) offerGroup(outer *podrun.Run, stopProbing func()) {
 	if !needsGroup(outer.Pod()) {
 		return
 	}
-	outer.Containers = func(ctx context.Context, r runner.Running, run func(context.Context, runner.Running) error) error {
+	outer.Containers = func(
+		ctx context.Context, r runner.Running, run func(context.Context, runner.Running) error,
+	) error {
 		stopProbing()
 		outer.Started(nil)
 		g := w.newGroup(ctx, r, outer, run)
@@ -163,9 +170,11 @@ func (w *worker) offerGroup(outer *podrun.Run, stopProbing func()) {
 	}
 }
 
-// bindRunner returns a copy of r, and the call of a runner with that. Any other way would keep two more copies on the stack. A panic
-// becomes an error, and its stack goes to the pod's log.
-func bindRunner(run func(context.Context, runner.Running) error, r runner.Running) (*runner.Running, func(context.Context) error) {
+// bindRunner returns a copy of r, and the call of a runner with that. Any other way would keep two more copies on the
+// stack. A panic becomes an error, and its stack goes to the pod's log.
+func bindRunner(
+	run func(context.Context, runner.Running) error, r runner.Running,
+) (*runner.Running, func(context.Context) error) {
 	return &r, func(ctx context.Context) (err error) {
 		defer func() {
 			if p := recover(); p != nil {
@@ -187,7 +196,8 @@ func (w *worker) setRun(run *podrun.Run) {
 	}
 }
 
-// supervise returns Run's result. Until then it stops the pod when the row, the lease, a probe or the node's end says so.
+// supervise returns Run's result. Until then it stops the pod when the row, the lease, a probe or the node's end says
+// so.
 func (s *runSupervisor) supervise() error {
 	detach, closed := s.agent.ctx.Done(), s.agent.open.Done()
 	for s.obeyAmendments(); ; {

@@ -51,7 +51,8 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 	return errors.Join(err, g.Wait())
 }
 
-// awaitResumedPods gives the pods of an earlier node process the time to reach Run. Only then is it known which of them end with the node.
+// awaitResumedPods gives the pods of an earlier node process the time to reach Run. Only then is it known which of them
+// end with the node.
 func (a *Agent) awaitResumedPods(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timings.Lease)
 	defer cancel()
@@ -84,7 +85,8 @@ func (a *Agent) evictPods(ctx context.Context, chosen func(*worker) bool) error 
 				return err
 			}
 			// The majority may be lost meanwhile, as when all nodes are shut down at once.
-			ctx, cancel := context.WithTimeout(ctx, row.Value.GracePeriod()+row.Value.StopDelay+2*a.cfg.Timings.Failover)
+			ctx, cancel := context.WithTimeout(ctx,
+				row.Value.GracePeriod()+row.Value.StopDelay+2*a.cfg.Timings.Failover)
 			defer cancel()
 			select {
 			case <-w.done:
@@ -105,8 +107,8 @@ func (a *Agent) release(ctx context.Context, p *workload.Pod, why string) error 
 	return err
 }
 
-// Clear ends the pods that a closed agent has left running and undoes the added steps of all, as the end of the machine would. After
-// an error a pod's directory may have a mount in it.
+// Clear ends the pods that a closed agent has left running and undoes the added steps of all, as the end of the machine
+// would. After an error a pod's directory may have a mount in it.
 func (a *Agent) Clear() error {
 	killed := a.killDetached()
 	if len(killed)+len(a.added) == 0 {

@@ -35,7 +35,11 @@ func (w *worker) changeStatus(change func(*workload.PodStatus)) {
 // CopyNodeFields copies the fields that a pod's node is the author of.
 func CopyNodeFields(to *workload.PodStatus, from workload.PodStatus) {
 	to.Phase, to.Addrs, to.Ports, to.Restarts, to.Exit = from.Phase, from.Addrs, from.Ports, from.Restarts, from.Exit
-	to.Unenforced, to.Containers, to.Debug, to.Started, to.Reason = from.Unenforced, from.Containers, from.Debug, from.Started, from.Reason
+	to.Unenforced = from.Unenforced
+	to.Containers = from.Containers
+	to.Debug = from.Debug
+	to.Started = from.Started
+	to.Reason = from.Reason
 	to.Ready, to.ReadySince = from.Ready, from.ReadySince
 	if to.Stop == "" { // otherwise the message says why it stops
 		to.Message = from.Message
@@ -59,16 +63,21 @@ func (w *worker) rowLags() bool {
 	return !hasNodeFields(stored, &w.status)
 }
 
-// hasNodeFields reports whether CopyNodeFields would change nothing. It is asked after each probe, so it avoids garbage.
+// hasNodeFields reports whether CopyNodeFields would change nothing. It is asked after each probe, so it avoids
+// garbage.
 func hasNodeFields(to, from *workload.PodStatus) bool {
 	return to.Phase == from.Phase && to.Ready == from.Ready && to.ReadySince.Equal(from.ReadySince) &&
-		(to.Stop != "" || to.Message == from.Message) && to.Restarts == from.Restarts && to.Evictions == from.Evictions &&
-		slices.Equal(to.Addrs, from.Addrs) && slices.Equal(to.Unenforced, from.Unenforced) && slices.Equal(to.Unfit, from.Unfit) &&
+		(to.Stop != "" || to.Message == from.Message) && to.Restarts == from.Restarts &&
+		to.Evictions == from.Evictions &&
+		slices.Equal(to.Addrs, from.Addrs) && slices.Equal(to.Unenforced, from.Unenforced) &&
+		slices.Equal(to.Unfit, from.Unfit) &&
 		to.Started.Equal(from.Started) && to.Reason == from.Reason && reflect.DeepEqual(to.Debug, from.Debug) &&
-		slices.Equal(to.Ports, from.Ports) && reflect.DeepEqual(to.Exit, from.Exit) && reflect.DeepEqual(to.Containers, from.Containers)
+		slices.Equal(to.Ports, from.Ports) && reflect.DeepEqual(to.Exit, from.Exit) &&
+		reflect.DeepEqual(to.Containers, from.Containers)
 }
 
-// report stores what the node knows when the row is read. What it knew before could undo a write that has overtaken this one.
+// report stores what the node knows when the row is read. What it knew before could undo a write that has overtaken
+// this one.
 func (w *worker) report(ctx context.Context, p *workload.Pod) error {
 	return w.agent.cfg.Reports.Report(ctx, p, func(s *workload.PodStatus) {
 		if status := w.currentStatus(); status.Placement == p.Status.Placement {
@@ -108,7 +117,9 @@ func (w *worker) reportStatus() {
 func (a *Agent) ListMisjudged() (pods []mirror.Row[workload.Pod]) {
 	for _, w := range a.listWorkers() {
 		row, here := a.pods.Get(w.key)
-		if s := w.currentStatus(); here && row.Value.Status.Placement == s.Placement && (row.Value.Status.Ready != s.Ready || row.Value.Status.Message != s.Message) {
+		s := w.currentStatus()
+		if here && row.Value.Status.Placement == s.Placement &&
+			(row.Value.Status.Ready != s.Ready || row.Value.Status.Message != s.Message) {
 			p := *row.Value
 			p.Status.Ready, p.Status.Message = s.Ready, s.Message
 			pods = append(pods, mirror.Row[workload.Pod]{Value: p, Revision: row.Revision})

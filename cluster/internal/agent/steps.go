@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// step is one thing that is done for a pod before each run. What is done already is not repeated, so a pod that has run here needs no
-// majority to run again. Either function may be nil.
+// step is one thing that is done for a pod before each run. What is done already is not repeated, so a pod that has run
+// here needs no majority to run again. Either function may be nil.
 type step struct {
 	prepare func(w *worker, ctx context.Context, r *runner.Running) error
 	// undo must not rely on prepare having been called, and fails only when the agent stops.
@@ -38,7 +38,8 @@ func ownSteps() []step {
 		{prepare: (*worker).delayEvicted},
 		{prepare: (*worker).leaveOldAddress},
 		{prepare: (*worker).announceAddresses, undo: (*worker).freeAddresses, when: whenFinished},
-		// What follows the record is undone even if the node process dies. The directory has the log, so it stays with the row.
+		// What follows the record is undone even if the node process dies. The directory has the log, so it stays with
+		// the row.
 		{prepare: (*worker).writeRecord, undo: (*worker).removeDirectory, when: whenGone},
 		{prepare: (*worker).makeVolumes},
 		{prepare: (*worker).connect, undo: (*worker).disconnect, when: whenFinished},
@@ -171,7 +172,8 @@ func (w *worker) makeFiles(ctx context.Context, r *runner.Running) error {
 	return awaitSources(ctx, say, func(ctx context.Context) error { return w.agent.cfg.Files.Prepare(ctx, r) })
 }
 
-// awaitSources repeats read while it waits for a ConfigMap or a Secret. It reads the node's own copy, so asking often costs little.
+// awaitSources repeats read while it waits for a ConfigMap or a Secret. It reads the node's own copy, so asking often
+// costs little.
 func awaitSources(ctx context.Context, say func(string), read func(context.Context) error) error {
 	for said := ""; ; {
 		err, why := read(ctx), ""

@@ -17,7 +17,9 @@ import (
 func (a *Agent) AddStep(s runner.Step) {
 	added := step{when: whenStopped}
 	if s.Prepare != nil {
-		added.prepare = func(w *worker, ctx context.Context, r *runner.Running) error { return w.prepareAdded(ctx, s, r) }
+		added.prepare = func(w *worker, ctx context.Context, r *runner.Running) error {
+			return w.prepareAdded(ctx, s, r)
+		}
 	}
 	if s.Undo != nil {
 		added.undo = func(w *worker, p *workload.Pod) error { return w.undoAdded(s, *p) }
@@ -43,7 +45,8 @@ func (w *worker) prepareAdded(ctx context.Context, s runner.Step, r *runner.Runn
 	return nil
 }
 
-// undoAdded gives up only when the agent stops, since removing a directory under a mount that is left would destroy data.
+// undoAdded gives up only when the agent stops, since removing a directory under a mount that is left would destroy
+// data.
 func (w *worker) undoAdded(s runner.Step, p workload.Pod) error {
 	w.changeStatus(func(s *workload.PodStatus) { s.Ready = false })
 	p.Status = w.currentStatus()
@@ -71,8 +74,8 @@ func (w *worker) callStep(s runner.Step, call func() error) (err error) {
 	return call()
 }
 
-// explainWait says why nothing runs, even where the status is not the worker's to write: to a pod that is stopping, or to the next one
-// with its key. It is tried once.
+// explainWait says why nothing runs, even where the status is not the worker's to write: to a pod that is stopping, or
+// to the next one with its key. It is tried once.
 func (w *worker) explainWait(why string) {
 	ctx, cancel := context.WithTimeout(w.agent.ctx, w.agent.cfg.Timings.Lease)
 	defer cancel()

@@ -18,11 +18,11 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// worker takes the pods that have one key through their lives on this node, one placement after the other. What it is to do
-// follows from the pod's row and the node's lease each time it looks, so no event can be missed.
+// worker takes the pods that have one key through their lives on this node, one placement after the other. What it is
+// to do follows from the pod's row and the node's lease each time it looks, so no event can be missed.
 //
-// Its own goroutine ends when the pod runs, since its stack would be a large part of what a pod costs the node. When there is
-// something to do again, another one takes its place: see attemptRun.
+// Its own goroutine ends when the pod runs, since its stack would be a large part of what a pod costs the node. When
+// there is something to do again, another one takes its place: see attemptRun.
 type worker struct {
 	agent   *Agent
 	log     *slog.Logger
@@ -55,8 +55,15 @@ type worker struct {
 
 func newWorker(a *Agent, key string, record *workload.Pod) *worker {
 	w := &worker{
-		agent: a, log: a.cfg.Logger, key: key, changed: make(chan struct{}, 1), done: make(chan struct{}), resumed: make(chan struct{}),
-		record: record, leftover: record, mayRun: record != nil && !record.Finished(),
+		agent:    a,
+		log:      a.cfg.Logger,
+		key:      key,
+		changed:  make(chan struct{}, 1),
+		done:     make(chan struct{}),
+		resumed:  make(chan struct{}),
+		record:   record,
+		leftover: record,
+		mayRun:   record != nil && !record.Finished(),
 	}
 	if !w.mayRun {
 		close(w.resumed)
@@ -92,7 +99,8 @@ func (w *worker) judgePlacement(p *workload.Pod) verdict {
 	return keepRunning
 }
 
-// mustDieNow reports whether another copy of a pod with AtMostOne may be about to start, or the node needs the pod's room.
+// mustDieNow reports whether another copy of a pod with AtMostOne may be about to start, or the node needs the pod's
+// room.
 func (w *worker) mustDieNow(p *workload.Pod) bool {
 	return w.isEvicted(p) || p.AtMostOne && (w.agent.cfg.LeaseEnd().IsZero() || w.judgePlacement(p) == stopMoved)
 }
@@ -109,7 +117,8 @@ func (w *worker) reconsider() {
 	w.changeStatus(func(*workload.PodStatus) {})
 }
 
-// whileVerdict returns a context that ends when the verdict on p is another one, a pod that is to run is amended, or the agent stops.
+// whileVerdict returns a context that ends when the verdict on p is another one, a pod that is to run is amended, or
+// the agent stops.
 func (w *worker) whileVerdict(p *workload.Pod, v verdict) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(w.agent.ctx)
 	w.cancelAtOtherVerdict(p, v, cancel)
@@ -163,7 +172,8 @@ func (w *worker) hasWork() bool {
 	if p.Status.Held && p.Status.Placement == 0 { // only its row is left
 		return false
 	}
-	return !p.Finished() || p.Status.Stop == workload.Move || p.Status.Stop == workload.Delete && p.Origin.Kind != workload.Job
+	return !p.Finished() || p.Status.Stop == workload.Move ||
+		p.Status.Stop == workload.Delete && p.Origin.Kind != workload.Job
 }
 
 func (w *worker) work() {
@@ -201,8 +211,8 @@ func (w *worker) beginPlacement(p *workload.Pod) {
 	w.watchDeadline()
 }
 
-// followPlacement runs a pod again and again as its Restart says, until it has finished, its placement is over, or the agent stops.
-// If it reports that it has handed over, the caller is no longer the worker's own goroutine.
+// followPlacement runs a pod again and again as its Restart says, until it has finished, its placement is over, or the
+// agent stops. If it reports that it has handed over, the caller is no longer the worker's own goroutine.
 func (w *worker) followPlacement(p *workload.Pod) (handedOver bool) {
 	for w.agent.ctx.Err() == nil {
 		switch v := w.judgePlacement(p); {
@@ -281,8 +291,8 @@ func (w *worker) attemptRun(p *workload.Pod) (handedOver bool) {
 	return true
 }
 
-// keepOneCopy lets a new record stand for the placement, and returns it. It is the runner's copy too, unless a step has changed that.
-// Each copy takes nearly 2 kB, and none is modified from here on.
+// keepOneCopy lets a new record stand for the placement, and returns it. It is the runner's copy too, unless a step has
+// changed that. Each copy takes nearly 2 kB, and none is modified from here on.
 func (w *worker) keepOneCopy(r *runner.Running) *workload.Pod {
 	if reflect.DeepEqual(w.record, &r.Pod) {
 		w.record = &r.Pod
@@ -311,7 +321,8 @@ func (w *worker) noteExit(p *workload.Pod, exit *workload.Exit) bool {
 	default:
 		w.agent.restarts.Add(1)
 		w.changeStatus(func(s *workload.PodStatus) {
-			s.Phase, s.Ready, s.Exit, s.Restarts, s.Message = phase, false, exit, s.Restarts+1, "it has ended and is restarted: "+exit.Message
+			s.Phase, s.Ready, s.Exit, s.Restarts, s.Message =
+				phase, false, exit, s.Restarts+1, "it has ended and is restarted: "+exit.Message
 			s.Started, s.Reason = time.Time{}, ""
 		})
 		return true
@@ -320,7 +331,8 @@ func (w *worker) noteExit(p *workload.Pod, exit *workload.Exit) bool {
 	return false
 }
 
-// recordEnd comes before the row is written: if the node process dies between the two, the work is still not done twice.
+// recordEnd comes before the row is written: if the node process dies between the two, the work is still not done
+// twice.
 func (w *worker) recordEnd(phase workload.Phase, exit *workload.Exit) {
 	finished := *w.record
 	finished.Status.Phase, finished.Status.Exit = phase, exit

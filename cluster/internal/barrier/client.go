@@ -1,6 +1,6 @@
-// Package barrier waits until the data planes of all nodes have reached a revision. A pod starts behind one, so that its first packet
-// meets the right rules everywhere, and stops behind one, so that nobody still sends to it. The node that leads is the hub: each
-// node has one connection to it, and one round serves all who wait.
+// Package barrier waits until the data planes of all nodes have reached a revision. A pod starts behind one, so that
+// its first packet meets the right rules everywhere, and stops behind one, so that nobody still sends to it. The node
+// that leads is the hub: each node has one connection to it, and one round serves all who wait.
 package barrier
 
 import (
@@ -72,8 +72,8 @@ func (b *Client) WaitEverywhere(ctx context.Context, rev uint64) error {
 	return b.everywhere.Wait(ctx, rev)
 }
 
-// WaitSettled is WaitEverywhere for the life of a pod. Only this node is waited for without limit: neither one slow node nor a missing
-// leader may keep all pods from starting and stopping.
+// WaitSettled is WaitEverywhere for the life of a pod. Only this node is waited for without limit: neither one slow
+// node nor a missing leader may keep all pods from starting and stopping.
 func (b *Client) WaitSettled(ctx context.Context, rev uint64) error {
 	b.updateProgress(progress{Want: rev})
 	if err := b.cfg.WaitLocally(ctx, rev); err != nil {

@@ -40,12 +40,19 @@ type hubPeer struct {
 // NewHub returns the hub of the named node. A round stops waiting for a node after patience.
 func NewHub(name string, patience time.Duration, log *slog.Logger) *Hub {
 	return &Hub{
-		name: name, patience: patience, log: log, up: map[string]bool{name: true}, peers: map[string]*hubPeer{}, reached: map[string]uint64{},
-		pending: map[string]bool{}, lagging: map[string]uint64{},
+		name:     name,
+		patience: patience,
+		log:      log,
+		up:       map[string]bool{name: true},
+		peers:    map[string]*hubPeer{},
+		reached:  map[string]uint64{},
+		pending:  map[string]bool{},
+		lagging:  map[string]uint64{},
 	}
 }
 
-// SetNodeUp says whether rounds wait for a node. The hub's own node must not reach a revision before this has been said for it.
+// SetNodeUp says whether rounds wait for a node. The hub's own node must not reach a revision before this has been said
+// for it.
 func (h *Hub) SetNodeUp(name string, up bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -39,7 +39,8 @@ type None bool
 
 func serveParent() {
 	server := rpc.NewServer()
-	if err := errors.Join(server.Register(&Process{}), server.Register(&Server{}), server.Register(&Workers{})); err != nil {
+	err := errors.Join(server.Register(&Process{}), server.Register(&Server{}), server.Register(&Workers{}))
+	if err != nil {
 		log.Fatal(err)
 	}
 	server.ServeConn(pipes{os.Stdin, os.Stdout})
@@ -58,9 +59,17 @@ var nodeLog = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level
 
 func (o Opening) nodeConfig() cluster.Config {
 	return cluster.Config{
-		Name: o.Name, Dir: filepath.Join(o.Dir, o.Name), Listen: o.Listen, Join: o.Join, Token: o.Token, Failover: o.Failover, Logger: nodeLog,
+		Name:     o.Name,
+		Dir:      filepath.Join(o.Dir, o.Name),
+		Listen:   o.Listen,
+		Join:     o.Join,
+		Token:    o.Token,
+		Failover: o.Failover,
+		Logger:   nodeLog,
 		PodNetwork: cluster.PodNetwork{
-			Mode: cluster.Loopback, Pods: []netip.Prefix{netip.MustParsePrefix("127.128.0.0/9")}, Services: []netip.Prefix{netip.MustParsePrefix("127.104.0.0/13")},
+			Mode:     cluster.Loopback,
+			Pods:     []netip.Prefix{netip.MustParsePrefix("127.128.0.0/9")},
+			Services: []netip.Prefix{netip.MustParsePrefix("127.104.0.0/13")},
 		},
 	}
 }
@@ -144,7 +153,13 @@ func (f *fleet) startChild(name string, gcPercent int) (*child, error) {
 	if err := errors.Join(err1, err2, cmd.Start()); err != nil {
 		return nil, err
 	}
-	c := &child{name: name, process: cmd.Process, client: rpc.NewClient(pipes{out, in}), patience: f.Patience, ended: make(chan struct{})}
+	c := &child{
+		name:     name,
+		process:  cmd.Process,
+		client:   rpc.NewClient(pipes{out, in}),
+		patience: f.Patience,
+		ended:    make(chan struct{}),
+	}
 	go func() {
 		defer close(c.ended)
 		if err := cmd.Wait(); !c.isKilled.Load() {

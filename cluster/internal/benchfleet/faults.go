@@ -14,8 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// stallWorker starts pods in a service that a stopped worker follows. One that waited for it would wait until its lease ends, so a start
-// counts as delayed if it takes a tenth of Failover longer than the slowest one before the stall.
+// stallWorker starts pods in a service that a stopped worker follows. One that waited for it would wait until its lease
+// ends, so a start counts as delayed if it takes a tenth of Failover longer than the slowest one before the stall.
 func (f *fleet) stallWorker(ctx context.Context) (figures, error) {
 	leader, _, err := f.settledLeader(ctx)
 	if err != nil {
@@ -23,7 +23,8 @@ func (f *fleet) stallWorker(ctx context.Context) (figures, error) {
 	}
 	stalled := f.hostsOf(stalling)[0]
 	timeStarts := func() (millis []float64, err error) {
-		for began := time.Now(); len(millis) < 20 && err == nil && time.Since(began) < f.Failover/5; { // within its lease
+		for began := time.Now(); len(millis) < 20 && err == nil && time.Since(began) < f.Failover/5; {
+			// Within its lease.
 			var took time.Duration
 			took, err = ask[time.Duration](ctx, leader, "Server.TimeStart", workerName(stalled, 0))
 			millis = append(millis, 1000*took.Seconds())
@@ -36,8 +37,12 @@ func (f *fleet) stallWorker(ctx context.Context) (figures, error) {
 	during, err3 := timeStarts()
 	inTime, _ := slices.BinarySearch(during, slices.Max(before)+1000*f.Failover.Seconds()/10)
 	return figures{
-		"starts": float64(len(during)), "delayed": float64(len(during) - inTime),
-		"medianMillisBefore": before[len(before)/2], "medianMillis": during[len(during)/2], "worstMillisBefore": slices.Max(before), "worstMillis": slices.Max(during),
+		"starts":             float64(len(during)),
+		"delayed":            float64(len(during) - inTime),
+		"medianMillisBefore": before[len(before)/2],
+		"medianMillis":       during[len(during)/2],
+		"worstMillisBefore":  slices.Max(before),
+		"worstMillis":        slices.Max(during),
 	}, errors.Join(err1, err2, err3, stalled.process.Signal(syscall.SIGCONT))
 }
 
@@ -55,11 +60,12 @@ func (f *fleet) restartServers(ctx context.Context) (figures, error) {
 	return f.killServers(ctx, func(*child) []*child { return f.servers })
 }
 
-// killServers first lets one server lead both the store and the controllers, whose death is the worst. If all are killed they are
-// started again at once, and otherwise by the next step.
+// killServers first lets one server lead both the store and the controllers, whose death is the worst. If all are
+// killed they are started again at once, and otherwise by the next step.
 func (f *fleet) killServers(ctx context.Context, choose func(leader *child) []*child) (figures, error) {
 	leader, before, err := f.settledLeader(ctx)
-	if i := slices.IndexFunc(f.servers, func(c *child) bool { return c.name == before.Store.Leader }); i >= 0 && !before.Store.Leading {
+	i := slices.IndexFunc(f.servers, func(c *child) bool { return c.name == before.Store.Leader })
+	if i >= 0 && !before.Store.Leading {
 		_, err = ask[None](ctx, f.servers[i], "Server.HandOverStore", leader.name)
 	}
 	if err != nil {
@@ -76,7 +82,8 @@ func (f *fleet) killServers(ctx context.Context, choose func(leader *child) []*c
 		return nil, err
 	}
 	got := figures{"secondsToLeader": time.Since(began).Seconds()}
-	for led := time.Now(); time.Since(led) < f.Failover*2/3 && retry.Sleep(ctx, time.Second); { // each lease that is to end has ended then
+	for led := time.Now(); time.Since(led) < f.Failover*2/3 && retry.Sleep(ctx, time.Second); {
+		// Each lease that is to end has ended then.
 		f.showProgress(ctx, "watching")
 	}
 	err = f.awaitLeases(ctx) // a worker without one stays Up for a while

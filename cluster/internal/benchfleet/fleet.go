@@ -74,7 +74,13 @@ func (f *fleet) startProcesses(ctx context.Context) (err error) {
 		}
 		f.servers = append(f.servers, c)
 		// Outgoing connections have another address, so none takes the port while the server restarts.
-		addr, err := ask[string](ctx, c, "Server.Open", Opening{Settings: f.Settings, Name: c.name, Dir: f.serverDir, Listen: fmt.Sprintf("127.0.7.%d:0", i+1), Join: f.addrs})
+		addr, err := ask[string](ctx, c, "Server.Open", Opening{
+			Settings: f.Settings,
+			Name:     c.name,
+			Dir:      f.serverDir,
+			Listen:   fmt.Sprintf("127.0.7.%d:0", i+1),
+			Join:     f.addrs,
+		})
 		f.addrs = append(f.addrs, addr)
 		if err != nil {
 			return err
@@ -85,7 +91,12 @@ func (f *fleet) startProcesses(ctx context.Context) (err error) {
 }
 
 func (f *fleet) startHosts() error {
-	kinds := []host{{kind: stalling, workers: 1}, {kind: sampled, workers: sampledWorkers}, {kind: doomed, workers: f.Workers / 10}, {kind: plain, workers: f.Workers - f.Workers/10 - sampledWorkers - 1}}
+	kinds := []host{
+		{kind: stalling, workers: 1},
+		{kind: sampled, workers: sampledWorkers},
+		{kind: doomed, workers: f.Workers / 10},
+		{kind: plain, workers: f.Workers - f.Workers/10 - sampledWorkers - 1},
+	}
 	for _, k := range kinds {
 		for i := 0; i*f.PerProcess < k.workers; i++ {
 			c, err := f.startChild(fmt.Sprint(k.kind, i+1), f.WorkerGC)
@@ -126,7 +137,13 @@ func (f *fleet) reviveServers(ctx context.Context) error {
 		f.servers[i] = c
 		g.Go(func() error {
 			f.callProfiler(ctx, "Process.BeginProfiles", c)
-			_, err := ask[string](ctx, c, "Server.Open", Opening{Settings: f.Settings, Name: c.name, Dir: f.serverDir, Listen: f.addrs[i], Join: f.addrs})
+			_, err := ask[string](ctx, c, "Server.Open", Opening{
+				Settings: f.Settings,
+				Name:     c.name,
+				Dir:      f.serverDir,
+				Listen:   f.addrs[i],
+				Join:     f.addrs,
+			})
 			return err
 		})
 	}
@@ -167,7 +184,8 @@ func (f *fleet) callProfiler(ctx context.Context, method string, children ...*ch
 	}
 }
 
-// read returns a figure of each child. One that does not answer aborts the run, since no later figure would mean anything.
+// read returns a figure of each child. One that does not answer aborts the run, since no later figure would mean
+// anything.
 func (f *fleet) read(ctx context.Context, method string, children []*child) []float64 {
 	all := make([]float64, len(children))
 	for i, c := range children {
@@ -198,8 +216,10 @@ func (f *fleet) showProgress(ctx context.Context, what string) {
 	f.lastProgress = time.Now()
 	servers, hosts := f.liveServers(), f.hostsOf("")
 	down, _ := f.countDown(ctx, 0) // the step reports it
-	log.Printf("%s: %s; %d were down; servers %.0f s of CPU, %.1f GB; workers %.0f s, %.1f GB; %.1f GB free", f.step, what, down,
-		f.read(ctx, "Process.CPU", servers), sumResident(servers)/1e9, f.sum(ctx, "Process.CPU", hosts), sumResident(hosts)/1e9, availableMemory()/1e9)
+	log.Printf("%s: %s; %d were down; servers %.0f s of CPU, %.1f GB; workers %.0f s, %.1f GB; %.1f GB free",
+		f.step, what, down,
+		f.read(ctx, "Process.CPU", servers), sumResident(servers)/1e9, f.sum(ctx, "Process.CPU", hosts),
+		sumResident(hosts)/1e9, availableMemory()/1e9)
 }
 
 // await repeats a check until it succeeds, and less often if it is costly or the step is long.
@@ -241,7 +261,8 @@ func (f *fleet) countDown(ctx context.Context, after raftstore.Revision) (int, e
 	return len(slices.Compact(names)), nil
 }
 
-// settle waits until all workers are up, and all pods run and are ready. It asks the workers first, which costs the servers nothing.
+// settle waits until all workers are up, and all pods run and are ready. It asks the workers first, which costs the
+// servers nothing.
 func (f *fleet) settle(ctx context.Context) error {
 	return f.await(ctx, func() error {
 		if running := f.countRunning(ctx); running != f.podsPut {

@@ -1,7 +1,7 @@
 //go:build linux
 
-// Benchfleet is our side of the area fleet of bench: it starts servers and workers as processes on the loopback interface, fills the
-// cluster with pods, and then takes the steps that are named.
+// Benchfleet is our side of the area fleet of bench: it starts servers and workers as processes on the loopback
+// interface, fills the cluster with pods, and then takes the steps that are named.
 //
 //	benchfleet [flags] [cost] [stall] [kill-server] [kill-leader] [restart-servers] [deaths]
 //
@@ -45,8 +45,13 @@ type step struct {
 
 // steps are in the order in which they are taken. The first two always are.
 var steps = []step{
-	{"join", (*fleet).joinWorkers}, {"fill", (*fleet).fillWithPods}, {"cost", (*fleet).measureWorkerCost}, {"stall", (*fleet).stallWorker},
-	{"kill-server", (*fleet).killFollower}, {"kill-leader", (*fleet).killLeader}, {"restart-servers", (*fleet).restartServers},
+	{"join", (*fleet).joinWorkers},
+	{"fill", (*fleet).fillWithPods},
+	{"cost", (*fleet).measureWorkerCost},
+	{"stall", (*fleet).stallWorker},
+	{"kill-server", (*fleet).killFollower},
+	{"kill-leader", (*fleet).killLeader},
+	{"restart-servers", (*fleet).restartServers},
 	{"deaths", (*fleet).killWorkers},
 }
 
@@ -60,16 +65,19 @@ func main() {
 	flag.IntVar(&s.Workers, "workers", 100, "40 to 19,000")
 	flag.IntVar(&s.Pods, "pods", 0, "a multiple of -replicas, at most 180 a worker (default 30 a worker)")
 	flag.IntVar(&s.Replicas, "replicas", 10, "pods of each set and its service")
-	flag.IntVar(&s.Pretended, "pretended", 0, "so many of the workers only speak the protocol; the 20 with data planes are the last to")
+	flag.IntVar(&s.Pretended, "pretended", 0,
+		"so many of the workers only speak the protocol; the 20 with data planes are the last to")
 	flag.IntVar(&s.PerProcess, "per-process", 2500, "the most workers in one process")
 	flag.IntVar(&s.Ahead, "ahead", 5000, "the most pods that are put and do not run yet")
 	flag.DurationVar(&s.Failover, "failover", 30*time.Second, "Config.Failover")
-	flag.DurationVar(&s.Limit, "limit", 40*time.Minute, "for the joins, and for the fill; the next steps go on with the pods that were put by then")
+	flag.DurationVar(&s.Limit, "limit", 40*time.Minute,
+		"for the joins, and for the fill; the next steps go on with the pods that were put by then")
 	flag.DurationVar(&s.Patience, "patience", 3*time.Minute, "for any one wait")
 	flag.IntVar(&s.ServerGC, "server-gc", 100, "GOGC of the servers")
 	flag.IntVar(&s.WorkerGC, "worker-gc", 50, "GOGC of the workers")
 	flag.StringVar(&s.WorkerDir, "worker-dir", os.TempDir(), "where the workers have their `directory`")
-	flag.StringVar(&s.Profiles, "profiles", "", "keep each process's log, and its CPU and heap profiles of each step, in this `directory`")
+	flag.StringVar(&s.Profiles, "profiles", "",
+		"keep each process's log, and its CPU and heap profiles of each step, in this `directory`")
 	flag.Parse()
 	s.Pods = cmp.Or(s.Pods, 30*s.Workers)
 	log.SetFlags(log.Ltime)
@@ -79,7 +87,8 @@ func main() {
 }
 
 func run(s Settings, wanted []string) (err error) {
-	if !slices.Contains([]int{1, 3, 5}, s.Servers) || s.Workers < 40 || s.Workers > 19_000 || min(s.Pods, s.Replicas, s.PerProcess) < 1 ||
+	if !slices.Contains([]int{1, 3, 5}, s.Servers) || s.Workers < 40 || s.Workers > 19_000 ||
+		min(s.Pods, s.Replicas, s.PerProcess) < 1 ||
 		s.Pods%s.Replicas != 0 || s.Pods > 180*s.Workers || s.Ahead < s.Replicas {
 		return errors.New("a size is out of range: see -h")
 	}

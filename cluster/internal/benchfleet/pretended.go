@@ -30,8 +30,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// pretendedWorker has a real connection, share and lease. For each pod it makes the calls that an agent would, and keeps no goroutine
-// and no file.
+// pretendedWorker has a real connection, share and lease. For each pod it makes the calls that an agent would, and
+// keeps no goroutine and no file.
 type pretendedWorker struct {
 	*Workers
 	uplink *uplink.Uplink
@@ -46,11 +46,23 @@ func (w *Workers) openPretended(ctx context.Context, cfg cluster.Config) error {
 	if err := errors.Join(err1, err2, err3, os.MkdirAll(cfg.Dir, 0o700)); err != nil {
 		return err
 	}
-	key, err := credentials.OpenWorker(credentials.Config{Dir: cfg.Dir, Cluster: "cluster", Node: cfg.Name, Token: &token, Patience: timings.Lease, Logger: cfg.Logger})
+	key, err := credentials.OpenWorker(credentials.Config{
+		Dir:      cfg.Dir,
+		Cluster:  "cluster",
+		Node:     cfg.Name,
+		Token:    &token,
+		Patience: timings.Lease,
+		Logger:   cfg.Logger,
+	})
 	if err != nil {
 		return err
 	}
-	agreed := schema.Agreed{Version: schema.Version, Mode: string(network.Mode), NodeBits: network.NodeBits, Services: network.Services}
+	agreed := schema.Agreed{
+		Version:  schema.Version,
+		Mode:     string(network.Mode),
+		NodeBits: network.NodeBits,
+		Services: network.Services,
+	}
 	p.uplink = uplink.New(uplink.Config{
 		Hello: workerapi.Hello{Name: cfg.Name, Failover: cfg.Failover, Settings: agreed, Pods: network.Pods},
 		Join:  cfg.Join, Network: clusterparts.SystemNetwork{}, Credentials: key, Share: &p.share, Journal: journal,
@@ -61,10 +73,19 @@ func (w *Workers) openPretended(ctx context.Context, cfg cluster.Config) error {
 	attributes := cluster.NodeAttributes{Addrs: []netip.Addr{addr}, Labels: cfg.Labels, Resources: cfg.Resources}
 	go func() { log.Fatal(p.uplink.Run(forever)) }()
 	go heartbeat.New(heartbeat.Config{
-		Registry: p.uplink, Replica: p.uplink, Addr: netip.AddrPortFrom(addr, 0), RunsPods: true, Timings: timings, Renewals: 4,
-		Attributes: func() cluster.NodeAttributes { return attributes }, BeforeJoin: func(context.Context) error { return nil }, WaitLocally: p.uplink.WaitRevision,
-		CaughtUp: func(s heartbeat.Session) { following.Do(func() { go p.followPods(forever, s.Prefixes[0]) }) },
-		Ready:    sync.OnceFunc(func() { close(ready) }), LeaseChanged: func() {}, Fatal: func(err error) { log.Fatal(err) },
+		Registry:     p.uplink,
+		Replica:      p.uplink,
+		Addr:         netip.AddrPortFrom(addr, 0),
+		RunsPods:     true,
+		Timings:      timings,
+		Renewals:     4,
+		Attributes:   func() cluster.NodeAttributes { return attributes },
+		BeforeJoin:   func(context.Context) error { return nil },
+		WaitLocally:  p.uplink.WaitRevision,
+		CaughtUp:     func(s heartbeat.Session) { following.Do(func() { go p.followPods(forever, s.Prefixes[0]) }) },
+		Ready:        sync.OnceFunc(func() { close(ready) }),
+		LeaseChanged: func() {},
+		Fatal:        func(err error) { log.Fatal(err) },
 		Repeat: func(ctx context.Context, _ string, loop func(context.Context) error) {
 			retry.Forever(ctx, timings.Lease, loop, func(err error) { log.Print(cfg.Name, ": ", err) })
 		},
@@ -104,7 +125,8 @@ func (p *pretendedWorker) followPods(ctx context.Context, prefix netip.Prefix) {
 			pod.Namespace, pod.Name, _ = strings.Cut(ev.Key[len(pods):], "/")
 			pod.Status.Addrs = []netip.Addr{netip.AddrFrom4(addr)}
 			go func() {
-				for err := p.advancePod(ctx, pod, ev.Revision); err != nil && retry.Sleep(ctx, time.Second); err = p.advancePod(ctx, pod, ev.Revision) {
+				for err := p.advancePod(ctx, pod, ev.Revision); err != nil &&
+					retry.Sleep(ctx, time.Second); err = p.advancePod(ctx, pod, ev.Revision) {
 					log.Print(err)
 				}
 			}()

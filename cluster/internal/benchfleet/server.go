@@ -23,7 +23,8 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// Server has the calls of a child that is a server. It is also the client and the observer, so their work counts against it.
+// Server has the calls of a child that is a server. It is also the client and the observer, so their work counts
+// against it.
 type Server struct {
 	settings Settings
 	node     *cluster.Node
@@ -39,8 +40,9 @@ func (s *Server) Open(o Opening, addr *string) (err error) {
 	cfg := o.nodeConfig()
 	cfg.Token, cfg.BootstrapExpect = cluster.NewCluster, o.Servers
 	cfg.Tune = func(p *cluster.Parts) {
-		p.Proxy, p.Pressure = nil, nil                             // the proxy would take a socket for each service
-		p.Scheduler.Scheduler.Objective = scheduler.LeastAllocated // as Kubernetes does, so that each worker gets its share
+		p.Proxy, p.Pressure = nil, nil // the proxy would take a socket for each service
+		// As Kubernetes does, so that each worker gets its share.
+		p.Scheduler.Scheduler.Objective = scheduler.LeastAllocated
 	}
 	cfg.Controllers = []workload.Controller{workload.ControllerFunc(func(ctx context.Context, env *workload.Env) error {
 		s.env.Store(env)
@@ -119,7 +121,8 @@ func (s *Server) Status(after raftstore.Revision, status *Status) error {
 
 // CountLeases returns how many name this server.
 func (s *Server) CountLeases(_ None, n *float64) error {
-	for kv, err := range s.node.Store.Range(context.Background(), raftstore.Range{Prefix: schema.Leases}, raftstore.Local()) {
+	for kv, err := range s.node.Store.Range(context.Background(), raftstore.Range{Prefix: schema.Leases},
+		raftstore.Local()) {
 		if err != nil {
 			return err
 		} else if string(kv.Value) == s.node.Name() {
@@ -169,8 +172,10 @@ const (
 
 func newPod(app string) workload.Pod {
 	return workload.Pod{
-		Labels: clusterparts.Labels{"app": app}, Command: []string{"/bin/web", "-port", "8080"},
-		Ports: []clusterparts.PodPort{{Name: "http", Port: 8080}}, Requests: map[string]int64{"cpu": podCPU, "memory": podMemory},
+		Labels:    clusterparts.Labels{"app": app},
+		Command:   []string{"/bin/web", "-port", "8080"},
+		Ports:     []clusterparts.PodPort{{Name: "http", Port: 8080}},
+		Requests:  map[string]int64{"cpu": podCPU, "memory": podMemory},
 		Readiness: &workload.Probe{Period: time.Hour}, // all workers share the machine's cores
 	}
 }
@@ -210,13 +215,16 @@ func (s *Server) writeSet(ctx context.Context, sets Sets, i int) error {
 		_, err2 := s.node.Services.Delete(ctx, key)
 		return errors.Join(err1, err2)
 	}
-	_, err1 := s.node.Services.Put(ctx, key, clusterparts.Service{Selector: pod.Labels, Ports: []clusterparts.ServicePort{{Port: 8080}}})
+	_, err1 := s.node.Services.Put(ctx, key, clusterparts.Service{
+		Selector: pod.Labels,
+		Ports:    []clusterparts.ServicePort{{Port: 8080}},
+	})
 	_, err2 := s.node.Sets.Put(ctx, key, workload.Set{Replicas: s.settings.Replicas, Pod: pod})
 	return errors.Join(err1, err2)
 }
 
-// TimeStart is for the leader. It starts a pod on a plain worker, in a service that the named worker follows, and deletes it again. It
-// returns the time from Put to ready.
+// TimeStart is for the leader. It starts a pod on a plain worker, in a service that the named worker follows, and
+// deletes it again. It returns the time from Put to ready.
 func (s *Server) TimeStart(follower string, took *time.Duration) error {
 	env := s.env.Load()
 	if env == nil {

@@ -30,7 +30,15 @@ func (f *fleet) joinWorkers(ctx context.Context) (figures, error) {
 	g.SetLimit(128)
 	for _, h := range f.hosts {
 		for i := 0; i < h.workers && limited.Err() == nil; i++ {
-			o := Opening{Settings: f.Settings, Name: workerName(h.child, i), Dir: f.workerDir, Join: f.addrs, Token: token, Kind: h.kind, Zone: fmt.Sprint("zone", i%3)}
+			o := Opening{
+				Settings: f.Settings,
+				Name:     workerName(h.child, i),
+				Dir:      f.workerDir,
+				Join:     f.addrs,
+				Token:    token,
+				Kind:     h.kind,
+				Zone:     fmt.Sprint("zone", i%3),
+			}
 			o.Pretend = f.alive >= f.Workers-f.Pretended
 			g.Go(func() error {
 				_, err := ask[None](limited, h.child, "Workers.Open", o)
@@ -44,11 +52,15 @@ func (f *fleet) joinWorkers(ctx context.Context) (figures, error) {
 	if err == nil {
 		err = f.settle(ctx)
 	}
-	got := figures{"seconds": time.Since(began).Seconds(), "serversCPUMillisPerWorker": 1000 * (f.sum(ctx, "Process.CPU", f.servers) - cpu) / float64(f.Workers)}
+	got := figures{
+		"seconds":                   time.Since(began).Seconds(),
+		"serversCPUMillisPerWorker": 1000 * (f.sum(ctx, "Process.CPU", f.servers) - cpu) / float64(f.Workers),
+	}
 	return got, errors.Join(err, f.measureMemory(ctx, got))
 }
 
-// measureMemory adds the live bytes of the largest server, with those of its store outside the heap, and of the doomed workers.
+// measureMemory adds the live bytes of the largest server, with those of its store outside the heap, and of the doomed
+// workers.
 func (f *fleet) measureMemory(ctx context.Context, got figures) error {
 	for i, live := range f.read(ctx, "Process.Live", f.servers) {
 		s, err := ask[Status](ctx, f.servers[i], "Server.Status", ^raftstore.Revision(0))
@@ -86,13 +98,14 @@ func (f *fleet) fillWithPods(ctx context.Context) (figures, error) {
 	got["workersCPUMillisPerPod"] = 1000 * (f.sum(ctx, "Process.CPU", f.hostsOf("")) - workersBefore) / pods
 	down, err := f.countDown(ctx, 0)
 	err = errors.Join(err, f.measureMemory(ctx, got))
-	got["down"], got["serverBytesPerPod"], got["podsLeftOut"] = float64(down), got["serverBytes"]/pods, float64(f.Pods-f.podsPut)
+	got["down"], got["serverBytesPerPod"], got["podsLeftOut"] =
+		float64(down), got["serverBytes"]/pods, float64(f.Pods-f.podsPut)
 	return got, err
 }
 
-// putSets keeps only as many pods in flight as have started in the last two seconds. The workers of a process share one run queue, in
-// which the renewals of their leases would otherwise wait behind all of them. It stops early at the limit of time, and while there is
-// still memory for the next steps.
+// putSets keeps only as many pods in flight as have started in the last two seconds. The workers of a process share one
+// run queue, in which the renewals of their leases would otherwise wait behind all of them. It stops early at the limit
+// of time, and while there is still memory for the next steps.
 func (f *fleet) putSets(ctx context.Context, count int, churn bool) error {
 	type sample struct {
 		at      time.Time
@@ -100,10 +113,13 @@ func (f *fleet) putSets(ctx context.Context, count int, churn bool) error {
 	}
 	var recent []sample
 	sets := Sets{Churn: churn}
-	for began := time.Now(); sets.From < count && (churn || time.Since(began) < f.Limit && availableMemory() > 1.5e9); sets.From = sets.To {
+	for began := time.Now(); sets.From < count &&
+		(churn || time.Since(began) < f.Limit && availableMemory() > 1.5e9); sets.From = sets.To {
 		err := f.await(ctx, func() error {
 			running := f.countRunning(ctx)
-			recent = append(slices.DeleteFunc(recent, func(s sample) bool { return time.Since(s.at) > 2*time.Second }), sample{time.Now(), running})
+			recent = append(slices.DeleteFunc(recent, func(s sample) bool {
+				return time.Since(s.at) > 2*time.Second
+			}), sample{time.Now(), running})
 			window := min(max(running-recent[0].running, 500, 2*f.Replicas), f.Ahead)
 			room, progress := window-(f.podsPut-running), fmt.Sprintf("%d of %d pods run", running, f.Pods)
 			f.showProgress(ctx, progress)
@@ -124,8 +140,8 @@ func (f *fleet) putSets(ctx context.Context, count int, churn bool) error {
 	return nil
 }
 
-// measureWorkerCost lets a fiftieth of the cluster's pods come and go on other workers, so a larger cluster also has more churn. It
-// counts for at least a worker's lease, which holds several renewals.
+// measureWorkerCost lets a fiftieth of the cluster's pods come and go on other workers, so a larger cluster also has
+// more churn. It counts for at least a worker's lease, which holds several renewals.
 func (f *fleet) measureWorkerCost(ctx context.Context) (figures, error) {
 	if _, _, err := f.settledLeader(ctx); err != nil {
 		return nil, err
@@ -139,7 +155,8 @@ func (f *fleet) measureWorkerCost(ctx context.Context) (figures, error) {
 		"workersIdleCores": (f.sum(ctx, "Process.CPU", f.hostsOf("")) - hosts) / idleSeconds,
 	}
 	f.read(ctx, "Process.Live", sample) // pools are empty only after a second collection
-	got["workerBytes"], got["workerPods"] = (f.sum(ctx, "Process.Live", sample)-f.emptyHost)/workers, f.sum(ctx, "Workers.Running", sample)/workers
+	got["workerBytes"] = (f.sum(ctx, "Process.Live", sample) - f.emptyHost) / workers
+	got["workerPods"] = f.sum(ctx, "Workers.Running", sample) / workers
 
 	began, received, pods := time.Now(), f.sum(ctx, "Workers.Received", sample), f.podsPut
 	sets := max(1, pods/50/f.Replicas)
@@ -149,6 +166,7 @@ func (f *fleet) measureWorkerCost(ctx context.Context) (figures, error) {
 	err3 := f.settle(ctx)
 	got["churnSeconds"] = time.Since(began).Seconds()
 	retry.Sleep(ctx, f.Failover/2-time.Since(began))
-	got["receivedBytesPerSecond"] = (f.sum(ctx, "Workers.Received", sample) - received) / workers / time.Since(began).Seconds()
+	got["receivedBytesPerSecond"] = (f.sum(ctx, "Workers.Received", sample) - received) / workers /
+		time.Since(began).Seconds()
 	return got, errors.Join(err1, err2, err3)
 }

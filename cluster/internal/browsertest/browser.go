@@ -16,7 +16,8 @@ import (
 
 const patience = 2 * time.Minute
 
-// Browser is one tab of a headless Chromium, driven by the DevTools protocol: JSON messages that end in NUL, on descriptors 3 and 4.
+// Browser is one tab of a headless Chromium, driven by the DevTools protocol: JSON messages that end in NUL, on
+// descriptors 3 and 4.
 type Browser struct {
 	t        testing.TB
 	commands *os.File
@@ -27,7 +28,8 @@ type Browser struct {
 	Problems []string // exceptions, and what the console shows
 }
 
-// Start returns a browser that reaches only 127.0.0.1, and ends with the test. It skips the test if there is no Chromium.
+// Start returns a browser that reaches only 127.0.0.1, and ends with the test. It skips the test if there is no
+// Chromium.
 func Start(t testing.TB) *Browser {
 	program, err := exec.LookPath("chromium")
 	switch {
@@ -42,8 +44,10 @@ func Start(t testing.TB) *Browser {
 	}
 	dir, err := os.MkdirTemp("", "chromium") // the path of a socket in it must be short
 	check(t, err)
-	cmd := exec.Command(program, "--headless", "--remote-debugging-pipe", "--user-data-dir="+dir, "--disable-gpu", "--disable-quic",
-		"--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-extensions",
+	cmd := exec.Command(program, "--headless", "--remote-debugging-pipe", "--user-data-dir="+dir, "--disable-gpu",
+		"--disable-quic",
+		"--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync",
+		"--disable-extensions",
 		"--disable-dev-shm-usage", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
 	if os.Geteuid() == 0 { // it refuses to start otherwise
 		cmd.Args = append(cmd.Args, "--no-sandbox")
@@ -118,12 +122,14 @@ func (b *Browser) Call(method string, result any, pairs ...any) {
 	}
 }
 
-// Evaluate returns the value of an expression, or nil if it throws. In it, $ is querySelector and text(…) an element's text.
+// Evaluate returns the value of an expression, or nil if it throws. In it, $ is querySelector and text(…) an element's
+// text.
 func (b *Browser) Evaluate(expression string) any {
 	b.t.Helper()
 	var reply struct{ Result struct{ Value any } }
 	b.Call("Runtime.evaluate", &reply, "returnByValue", true, "expression",
-		`{ const $ = (s) => document.querySelector(s), text = (s) => $(s).innerText.replace(/\s+/g, " "); try { `+expression+` } catch {} }`)
+		`{ const $ = (s) => document.querySelector(s), text = (s) => $(s).innerText.replace(/\s+/g, " "); try { `+
+			expression+` } catch {} }`)
 	return reply.Result.Value
 }
 
@@ -164,8 +170,11 @@ func (b *Browser) ExpectQuietConsole() {
 // EmulateScreen takes the colour scheme, light or dark.
 func (b *Browser) EmulateScreen(width, height int, scheme string) {
 	b.t.Helper()
-	b.Call("Emulation.setDeviceMetricsOverride", nil, "width", width, "height", height, "deviceScaleFactor", 1, "mobile", width < 600)
-	b.Call("Emulation.setEmulatedMedia", nil, "features", []any{map[string]string{"name": "prefers-color-scheme", "value": scheme}})
+	b.Call("Emulation.setDeviceMetricsOverride", nil, "width", width, "height", height, "deviceScaleFactor", 1,
+		"mobile", width < 600)
+	b.Call("Emulation.setEmulatedMedia", nil, "features", []any{
+		map[string]string{"name": "prefers-color-scheme", "value": scheme},
+	})
 }
 
 // Click waits until an element is visible, and clicks it.

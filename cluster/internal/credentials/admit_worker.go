@@ -21,8 +21,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// SecureWorker makes the server's side of a worker's handshake, and returns the ID of the key that the worker has proved.
-// The caller looks it up in the store. After a restore that may not have its revocation back yet, which is an error here.
+// SecureWorker makes the server's side of a worker's handshake, and returns the ID of the key that the worker has
+// proved. The caller looks it up in the store. After a restore that may not have its revocation back yet, which is an
+// error here.
 func (r Replica) SecureWorker(raw net.Conn) (_ net.Conn, keyID string, _ error) {
 	c, key, err := r.proveAuthority(raw)
 	keyID = trust.KeyID(key)
@@ -40,7 +41,8 @@ func (k *Keeper) isRevoked(id string) bool {
 
 // admitWorker gives a name to a key, if the token is good for that.
 func (r Replica) admitWorker(ctx context.Context, tokenID string, q request) (answer, error) {
-	if _, grants := r.snapshot(); grants[tokenID].Revoked || grants[trust.KeyID(q.Key)].Revoked { // a restored store may not know yet
+	if _, grants := r.snapshot(); grants[tokenID].Revoked || grants[trust.KeyID(q.Key)].Revoked {
+		// A restored store may not know yet.
 		return answer{}, trust.ErrRevoked
 	} else if _, hasOtherRole := grants[tokenID]; hasOtherRole {
 		return answer{}, trust.ErrUnknown
@@ -67,7 +69,10 @@ func (r Replica) admitWorkerTx(tx *raftstore.Tx, tokenID string, q request) erro
 	} else if why := manifest.DNSSubdomain(q.Name); why != "" {
 		return &clusterparts.FieldError{Path: "Name", Reason: why}
 	}
-	key := trust.WorkerGrant{ID: trust.KeyID(q.Key), Grant: trust.Grant{Role: trust.Worker, Name: q.Name, JoinedWith: tokenID, Created: time.Now().UTC()}}
+	key := trust.WorkerGrant{
+		ID:    trust.KeyID(q.Key),
+		Grant: trust.Grant{Role: trust.Worker, Name: q.Name, JoinedWith: tokenID, Created: time.Now().UTC()},
+	}
 	if _, err := trust.ReadWorkerGrant(tx.Get, key.StoreKey(), key.ID); !errors.Is(err, trust.ErrUnknown) {
 		return err // nil if it has not got the answer to an earlier request
 	}
@@ -75,7 +80,9 @@ func (r Replica) admitWorkerTx(tx *raftstore.Tx, tokenID string, q request) erro
 	if !ed25519.Verify(q.Key, q.signedText(), q.Signature) {
 		return errors.New("the request is not signed with its key")
 	}
-	if err := cmp.Or(schema.CheckVersions(schema.ReadServersTx(tx, r.Store.Peers()...)), r.checkWorkerNameTx(tx, token, q.Name)); err != nil {
+	err = cmp.Or(schema.CheckVersions(schema.ReadServersTx(tx, r.Store.Peers()...)),
+		r.checkWorkerNameTx(tx, token, q.Name))
+	if err != nil {
 		return err
 	}
 	if _, err := tx.Get(schema.HasWorkers); err != nil {
@@ -90,7 +97,8 @@ func (r Replica) checkWorkerNameTx(tx *raftstore.Tx, token trust.WorkerGrant, na
 	_, grants := r.snapshot()
 	row, _ := table.New[state.NodeInfo](r.Store, schema.Nodes).GetTx(tx, name)
 	_, noKey := tx.Get(schema.WorkerKeys + name)
-	isPeer := slices.ContainsFunc(r.Store.Peers(), func(p raftstore.Peer) bool { return p.Name == name }) // one that only watches has no row
+	// One that only watches has no row.
+	isPeer := slices.ContainsFunc(r.Store.Peers(), func(p raftstore.Peer) bool { return p.Name == name })
 	reason := ""
 	switch i := row.Value; {
 	case !i.Status.Worker && (i.Status.State != "" || isPeer || grants.HasServer(name)):
@@ -120,8 +128,8 @@ func (r Replica) describeWorkerTx(tx *raftstore.Tx, token trust.WorkerGrant, nam
 	return rows.PutTx(tx, name, i)
 }
 
-// ForgetWorker shuts the named worker out. One that still has a lease may have been taken over, so its key is also revoked, which a
-// restore does not undo. Of the others nothing stays: machines on demand come and go by the thousand.
+// ForgetWorker shuts the named worker out. One that still has a lease may have been taken over, so its key is also
+// revoked, which a restore does not undo. Of the others nothing stays: machines on demand come and go by the thousand.
 func (r Replica) ForgetWorker(ctx context.Context, name string) (raftstore.Revision, error) {
 	return r.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		var key trust.WorkerGrant

@@ -82,7 +82,11 @@ func (a asker) verifyServer(s tls.ConnectionState) error {
 	if role, _ := trust.Describe(leaf); known < 0 || role != trust.Server {
 		return trust.ErrOtherCluster
 	}
-	opts := x509.VerifyOptions{Roots: x509.NewCertPool(), Intermediates: x509.NewCertPool(), CurrentTime: leaf.NotBefore}
+	opts := x509.VerifyOptions{
+		Roots:         x509.NewCertPool(),
+		Intermediates: x509.NewCertPool(),
+		CurrentTime:   leaf.NotBefore,
+	}
 	opts.Roots.AddCert(chain[known])
 	for _, c := range chain[:known] {
 		opts.Intermediates.AddCert(c)
@@ -97,7 +101,8 @@ func (a asker) verifyServer(s tls.ConnectionState) error {
 func isFinal(err error) bool {
 	_, mismatch := errors.AsType[*clusterparts.FieldError](err)
 	_, tooEarly := errors.AsType[schema.EarlierServerError](err)
-	return mismatch || tooEarly || errors.Is(err, trust.ErrExpired) || errors.Is(err, trust.ErrRevoked) || errors.Is(err, trust.ErrUnknown)
+	return mismatch || tooEarly || errors.Is(err, trust.ErrExpired) || errors.Is(err, trust.ErrRevoked) ||
+		errors.Is(err, trust.ErrUnknown)
 }
 
 // maxAsked is how many servers are asked at once.
@@ -139,7 +144,8 @@ func (a asker) askSome(ctx context.Context, addrs []string, accept func(answer) 
 	return summarizeFailures(failures, len(addrs))
 }
 
-// summarizeFailures matches trust.ErrOtherCluster only if that is true of all servers: one wrong address must not stop a node.
+// summarizeFailures matches trust.ErrOtherCluster only if that is true of all servers: one wrong address must not stop
+// a node.
 func summarizeFailures(byAddr map[string]error, servers int) error {
 	var reasons []string
 	strangers := 0
@@ -156,8 +162,11 @@ func summarizeFailures(byAddr map[string]error, servers int) error {
 	return errors.New(cmp.Or(strings.Join(reasons, "; "), "it knows of no other server"))
 }
 
-// presentToken asks until accept has taken an answer, or the token is refused for good, or ctx ends. failed gets each other failure.
-func (a asker) presentToken(ctx context.Context, addrs func(context.Context) []string, accept func(answer) error, failed func(error)) error {
+// presentToken asks until accept has taken an answer, or the token is refused for good, or ctx ends. failed gets each
+// other failure.
+func (a asker) presentToken(
+	ctx context.Context, addrs func(context.Context) []string, accept func(answer) error, failed func(error),
+) error {
 	a.needsOne = true
 	for pause := (retry.Backoff{First: 50 * time.Millisecond, Max: a.patience}); ; {
 		err := a.askSome(ctx, addrs(ctx), accept)

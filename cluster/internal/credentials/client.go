@@ -26,9 +26,12 @@ type clientCertificate struct {
 }
 
 // OpenClient gets the first certificate. patience limits one request.
-func OpenClient(ctx context.Context, token trust.Token, dial Dialer, servers []string, patience time.Duration) (*Client, error) {
+func OpenClient(
+	ctx context.Context, token trust.Token, dial Dialer, servers []string, patience time.Duration,
+) (*Client, error) {
 	c := &Client{asker: asker{dial: dial, patience: patience, authority: token.Authority, key: token.Key}}
-	return c, c.asker.presentToken(ctx, func(context.Context) []string { return servers }, c.acceptAnswer, func(error) {})
+	return c, c.asker.presentToken(ctx, func(context.Context) []string { return servers }, c.acceptAnswer,
+		func(error) {})
 }
 
 func (c *Client) acceptAnswer(reply answer) error {
@@ -39,14 +42,18 @@ func (c *Client) acceptAnswer(reply answer) error {
 	if err != nil {
 		return err
 	}
-	config := &tls.Config{Certificates: []tls.Certificate{{Certificate: reply.Client[:1], PrivateKey: c.asker.key}}, RootCAs: x509.NewCertPool()}
+	config := &tls.Config{
+		Certificates: []tls.Certificate{{Certificate: reply.Client[:1], PrivateKey: c.asker.key}},
+		RootCAs:      x509.NewCertPool(),
+	}
 	config.RootCAs.AddCert(root)
 	c.latest.Store(&clientCertificate{config, authority, time.Now()})
 	return nil
 }
 
-// TLS returns the configuration for the client's connections, until ctx ends. Connections are few, so before each it asks that very
-// server for a new certificate, unless it has just got one. That covers expiry and rotation, and tells why a token is refused.
+// TLS returns the configuration for the client's connections, until ctx ends. Connections are few, so before each it
+// asks that very server for a new certificate, unless it has just got one. That covers expiry and rotation, and tells
+// why a token is refused.
 func (c *Client) TLS(ctx context.Context) *tls.Config {
 	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if have := c.latest.Load(); hello.Conn != nil && time.Since(have.at) >= time.Second {

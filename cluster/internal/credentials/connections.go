@@ -30,13 +30,15 @@ func (k *Keeper) TLS() *tls.Config {
 		}
 		return &tls.Config{
 			Certificates: []tls.Certificate{own.Certificate}, RootCAs: own.roots,
-			VerifyConnection: func(s tls.ConnectionState) error { return k.admitPeer(hello.Conn, s.PeerCertificates[0]) },
+			VerifyConnection: func(s tls.ConnectionState) error {
+				return k.admitPeer(hello.Conn, s.PeerCertificates[0])
+			},
 		}, nil
 	}}
 }
 
-// currentCertificate issues one when it is needed, so neither a long stop nor a clock that was wrong leaves the node without. Before the
-// node has joined it is one that nobody trusts, since gossip needs one to open.
+// currentCertificate issues one when it is needed, so neither a long stop nor a clock that was wrong leaves the node
+// without. Before the node has joined it is one that nobody trusts, since gossip needs one to open.
 func (k *Keeper) currentCertificate() (issuedCertificate, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -44,7 +46,12 @@ func (k *Keeper) currentCertificate() (issuedCertificate, error) {
 	if age := now.Sub(k.issued.at); k.issued.by == a && age >= 0 && age < trust.CertificateLife/2 {
 		return k.issued, nil
 	}
-	next := issuedCertificate{Certificate: tls.Certificate{PrivateKey: k.key}, by: a, roots: x509.NewCertPool(), at: now}
+	next := issuedCertificate{
+		Certificate: tls.Certificate{PrivateKey: k.key},
+		by:          a,
+		roots:       x509.NewCertPool(),
+		at:          now,
+	}
 	var leaf []byte
 	var err error
 	if a == nil {
@@ -84,8 +91,8 @@ func (k *Keeper) admitPeer(c net.Conn, leaf *x509.Certificate) error {
 	return nil
 }
 
-// checkPeer needs mu. A key with a grant outlives a rotation. One without may be that of a node which has joined a moment ago, or while
-// this one was away.
+// checkPeer needs mu. A key with a grant outlives a rotation. One without may be that of a node which has joined a
+// moment ago, or while this one was away.
 func (k *Keeper) checkPeer(id string, leaf *x509.Certificate) error {
 	if g, known := k.grants[id]; known {
 		return g.Check(time.Now())
@@ -113,7 +120,8 @@ type trackedConn struct {
 	peer   *x509.Certificate
 }
 
-// Track returns the connection that the node is to use in the place of c. It ends when the other side's credential does.
+// Track returns the connection that the node is to use in the place of c. It ends when the other side's credential
+// does.
 func (k *Keeper) Track(c net.Conn) net.Conn {
 	tracked := &trackedConn{Conn: c, keeper: k, key: keyOf(c)}
 	k.mu.Lock()

@@ -31,7 +31,13 @@ func must[T any](v T, err error) T {
 }
 
 func openKeeper(dir string) (*Keeper, error) {
-	return Open(Config{Dir: dir, Cluster: "cluster", Node: "n1", Patience: time.Second, Logger: slog.New(slog.DiscardHandler)})
+	return Open(Config{
+		Dir:      dir,
+		Cluster:  "cluster",
+		Node:     "n1",
+		Patience: time.Second,
+		Logger:   slog.New(slog.DiscardHandler),
+	})
 }
 
 func foundKeeper(t testing.TB) *Keeper {
@@ -40,7 +46,8 @@ func foundKeeper(t testing.TB) *Keeper {
 	return must(openKeeper(dir))
 }
 
-// copyFormat1 returns a directory in format version 1. It was written once, and must not be written again. Its keys are of no cluster.
+// copyFormat1 returns a directory in format version 1. It was written once, and must not be written again. Its keys are
+// of no cluster.
 func copyFormat1(t testing.TB) string {
 	dir := t.TempDir()
 	must(0, os.CopyFS(dir, os.DirFS("testdata/format1")))
@@ -53,10 +60,12 @@ func TestFormat1Opens(t *testing.T) {
 	a, grants := must(openKeeper(dir)).snapshot()
 	token := must(trust.ParseToken(string(read("token"))))
 	_, first, _ := a.Lineage[:1].Current()
-	if len(a.Lineage) != 2 || len(grants) != 3 || !grants["forgotten"].Revoked || grants[token.ID()].Name != "ops" || !first.Equal(token.Authority) {
+	if len(a.Lineage) != 2 || len(grants) != 3 || !grants["forgotten"].Revoked || grants[token.ID()].Name != "ops" ||
+		!first.Equal(token.Authority) {
 		t.Errorf("%d generations; %+v", len(a.Lineage), grants)
 	}
-	if stored := trust.DecodeAuthority(read("row.json")).Unlock(keyring.FromSeed(make([]byte, keyring.SeedSize))); stored == nil || !stored.Key.Equal(a.Key) {
+	stored := trust.DecodeAuthority(read("row.json")).Unlock(keyring.FromSeed(make([]byte, keyring.SeedSize)))
+	if stored == nil || !stored.Key.Equal(a.Key) {
 		t.Error("the row does not have the authority")
 	}
 }
@@ -65,7 +74,11 @@ func TestADamagedOrLaterFileIsRefused(t *testing.T) {
 	dir := copyFormat1(t)
 	path := filepath.Join(dir, authorityFile)
 	good := must(os.ReadFile(path))
-	for _, bad := range [][]byte{nil, good[:len(good)/2], bytes.Replace(good, []byte(`"seed":"`), []byte(`"seed":"AAAA`), 1)} {
+	for _, bad := range [][]byte{
+		nil,
+		good[:len(good)/2],
+		bytes.Replace(good, []byte(`"seed":"`), []byte(`"seed":"AAAA`), 1),
+	} {
 		must(0, os.WriteFile(path, bad, 0o600))
 		if _, err := openKeeper(dir); err == nil || !strings.Contains(err.Error(), path) || !Exist(dir) {
 			t.Errorf("%d bytes: %v", len(bad), err)
@@ -101,7 +114,9 @@ func TestAClientsCertificateCountsOnlyWithItsToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, _ := k.snapshot()
 		leaf := must(x509.ParseCertificate(must(a.Issue(trust.Client, "ops", key, time.Now()))))
-		k.learn(nil, trust.Grants{trust.KeyID(key): {Role: trust.Client, Name: "ops", Token: true, Expires: time.Now().Add(time.Hour)}})
+		k.learn(nil, trust.Grants{
+			trust.KeyID(key): {Role: trust.Client, Name: "ops", Token: true, Expires: time.Now().Add(time.Hour)},
+		})
 		for day := range 90 {
 			k.learn(nil, nil)
 			if (k.admitPeer(nil, leaf) == nil) != (day == 0) {
@@ -145,11 +160,19 @@ func TestATokenIsProvedOnlyToAServerOfItsAuthority(t *testing.T) {
 	} {
 		seen := make(chan int, 1)
 		dial := connect(t, func(raw net.Conn) {
-			s := tls.Server(raw, &tls.Config{Certificates: []tls.Certificate{{Certificate: c.chain, PrivateKey: key}}, ClientAuth: tls.RequestClientCert})
+			s := tls.Server(raw, &tls.Config{
+				Certificates: []tls.Certificate{{Certificate: c.chain, PrivateKey: key}},
+				ClientAuth:   tls.RequestClientCert,
+			})
 			_ = s.Handshake()
 			seen <- len(s.ConnectionState().PeerCertificates)
 		})
-		_, err := asker{dial: dial, patience: time.Minute, authority: trust.PublicKey(ours.Key), key: trust.NewKey()}.ask(t.Context(), "")
+		_, err := asker{
+			dial:      dial,
+			patience:  time.Minute,
+			authority: trust.PublicKey(ours.Key),
+			key:       trust.NewKey(),
+		}.ask(t.Context(), "")
 		if proved := <-seen > 0; proved != c.proved || errors.Is(err, trust.ErrOtherCluster) == c.proved {
 			t.Errorf("%s: it has seen the token's key: %v; %v", name, proved, err)
 		}
@@ -159,7 +182,9 @@ func TestATokenIsProvedOnlyToAServerOfItsAuthority(t *testing.T) {
 // FuzzRequest has the holder of a client's token ask anything. It must never get what a server gets.
 func FuzzRequest(f *testing.F) {
 	r, key := Replica{Keeper: foundKeeper(f)}, trust.PublicKey(trust.NewKey())
-	r.learn(nil, trust.Grants{trust.KeyID(key): {Role: trust.Client, Name: "ops", Token: true, Expires: time.Now().Add(24 * time.Hour)}})
+	r.learn(nil, trust.Grants{
+		trust.KeyID(key): {Role: trust.Client, Name: "ops", Token: true, Expires: time.Now().Add(24 * time.Hour)},
+	})
 	f.Add(must(json.Marshal(request{Cluster: "cluster", Name: "n1", Key: make([]byte, ed25519.PublicKeySize)})))
 	f.Add([]byte(`{"worker": true}`))
 	f.Fuzz(func(t *testing.T, line []byte) {
@@ -174,7 +199,9 @@ func FuzzRequest(f *testing.F) {
 			t.Fatal(err, len(reply.Server))
 		}
 		leaf := must(x509.ParseCertificate(reply.Client[0]))
-		if role, _ := trust.Describe(leaf); role != trust.Client || leaf.Subject.CommonName != "ops" || !key.Equal(leaf.PublicKey) || len(leaf.ExtKeyUsage) != 1 {
+		role, _ := trust.Describe(leaf)
+		if role != trust.Client || leaf.Subject.CommonName != "ops" || !key.Equal(leaf.PublicKey) ||
+			len(leaf.ExtKeyUsage) != 1 {
 			t.Errorf("it is given %v", leaf.Subject)
 		}
 	})
@@ -182,7 +209,10 @@ func FuzzRequest(f *testing.F) {
 
 func FuzzAnswer(f *testing.F) {
 	a := must(trust.NewAuthority(nil))
-	f.Add(must(json.Marshal(answer{Server: encodeAuthority(a, trust.Grants{"a": {}}), Client: [][]byte{nil, a.Certificate.Raw}})))
+	f.Add(must(json.Marshal(answer{
+		Server: encodeAuthority(a, trust.Grants{"a": {}}),
+		Client: [][]byte{nil, a.Certificate.Raw},
+	})))
 	f.Add([]byte(`{"refusal": "revoked", "field": "Name", "client": []}`))
 	f.Fuzz(func(t *testing.T, line []byte) {
 		var reply answer
@@ -190,7 +220,8 @@ func FuzzAnswer(f *testing.F) {
 			return
 		}
 		_ = new(Client).acceptAnswer(reply)
-		if a, _, err := decodeAuthority(reply.Server); err == nil && !trust.PublicKey(a.Key).Equal(a.Certificate.PublicKey) {
+		a, _, err := decodeAuthority(reply.Server)
+		if err == nil && !trust.PublicKey(a.Key).Equal(a.Certificate.PublicKey) {
 			t.Error("an authority with another's key is accepted")
 		}
 	})

@@ -89,7 +89,8 @@ func decodeAuthority(data []byte) (*trust.Authority, trust.Grants, error) {
 		return nil, nil, errors.New("it is damaged")
 	}
 	if saved.Version != fileVersion {
-		return nil, nil, fmt.Errorf("it has format version %d, and this program reads %d: %w", saved.Version, fileVersion, raftstore.ErrVersion)
+		return nil, nil, fmt.Errorf("it has format version %d, and this program reads %d: %w",
+			saved.Version, fileVersion, raftstore.ErrVersion)
 	}
 	a, err := trust.OpenAuthority(saved.Lineage, saved.Seed)
 	return a, saved.Grants, err

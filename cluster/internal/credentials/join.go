@@ -9,10 +9,15 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// AskOthers presents the node's token, if it has not joined yet. From then on, until ctx ends, it asks the others what it has missed
-// whenever it may be locked out: after a rotation the store cannot tell it. servers returns their addresses.
+// AskOthers presents the node's token, if it has not joined yet. From then on, until ctx ends, it asks the others what
+// it has missed whenever it may be locked out: after a rotation the store cannot tell it. servers returns their
+// addresses.
 func (r Replica) AskOthers(ctx context.Context, dial Dialer, servers func(context.Context) []string) {
-	a := asker{dial: dial, patience: r.cfg.Patience, request: request{Cluster: r.cfg.Cluster, Name: r.cfg.Node, Key: trust.PublicKey(r.key)}}
+	a := asker{
+		dial:     dial,
+		patience: r.cfg.Patience,
+		request:  request{Cluster: r.cfg.Cluster, Name: r.cfg.Node, Key: trust.PublicKey(r.key)},
+	}
 	if !r.HasJoined() {
 		a.authority, a.key = r.cfg.Token.Authority, r.cfg.Token.Key
 		if err := a.presentToken(ctx, servers, r.acceptAnswer, r.noteRefusal); err != nil {
@@ -30,7 +35,8 @@ func (r Replica) AskOthers(ctx context.Context, dial Dialer, servers func(contex
 		current, isBehind := r.authority, r.isBehind
 		r.mu.Unlock()
 		var err error
-		if isBehind || store.Waiting != "" || store.RefusedCertificates > refusedBefore { // the last for a node that is restored, and so alone
+		if isBehind || store.Waiting != "" || store.RefusedCertificates > refusedBefore {
+			// The last for a node that is restored, and so alone.
 			_, a.authority, _ = current.Lineage.Current() // it has been read before
 			err = a.askSome(ctx, servers(ctx), r.acceptAnswer)
 		}
@@ -52,9 +58,16 @@ func (r Replica) AskOthers(ctx context.Context, dial Dialer, servers func(contex
 // Retire has one of the servers revoke the key of a node that has left, and so can write nothing itself.
 func (k *Keeper) Retire(ctx context.Context, dial Dialer, servers []string) error {
 	current, _ := k.snapshot()
-	a := asker{dial: dial, patience: k.cfg.Patience, authority: trust.PublicKey(current.Key), key: k.key, needsOne: true}
+	a := asker{
+		dial:      dial,
+		patience:  k.cfg.Patience,
+		authority: trust.PublicKey(current.Key),
+		key:       k.key,
+		needsOne:  true,
+	}
 	a.request.Retire = true
-	if err := a.askSome(ctx, servers, func(answer) error { return nil }); err != nil && !errors.Is(err, trust.ErrRevoked) {
+	err := a.askSome(ctx, servers, func(answer) error { return nil })
+	if err != nil && !errors.Is(err, trust.ErrRevoked) {
 		return fmt.Errorf("cluster: the node's key is not revoked, so Forget it on another node: %w", err)
 	}
 	return nil

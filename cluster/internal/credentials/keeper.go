@@ -1,4 +1,5 @@
-// Package credentials admits nodes and clients to a cluster that has an authority of its own. DESIGN.md has the reasons.
+// Package credentials admits nodes and clients to a cluster that has an authority of its own. DESIGN.md has the
+// reasons.
 package credentials
 
 import (
@@ -23,14 +24,16 @@ type Config struct {
 	Cluster, Node string
 	Token         *trust.Token  // used while Dir has no authority
 	Patience      time.Duration // limits one request, and the pause between two
-	// OnlyWorkers is for a server with Config.TLS. It has no key among the grants, and no authority until the store gives it one.
+	// OnlyWorkers is for a server with Config.TLS. It has no key among the grants, and no authority until the store
+	// gives it one.
 	OnlyWorkers bool
 	// Fatal gets an error with which the node cannot go on.
 	Fatal  func(error)
 	Logger *slog.Logger
 }
 
-// Keeper has a server's credentials: its own key, the authority, and the grants as far as it knows them. It is safe for concurrent use.
+// Keeper has a server's credentials: its own key, the authority, and the grants as far as it knows them. It is safe for
+// concurrent use.
 type Keeper struct {
 	cfg Config
 	key ed25519.PrivateKey
@@ -54,8 +57,13 @@ type Keeper struct {
 // Open reads the directory, and makes the node's key if there is none.
 func Open(cfg Config) (*Keeper, error) {
 	k := &Keeper{
-		cfg: cfg, joined: make(chan struct{}), unsaved: make(chan struct{}, 1), unsent: make(chan struct{}, 1), ask: make(chan struct{}, 1),
-		grants: trust.Grants{}, connections: map[connectionKey]*trackedConn{},
+		cfg:         cfg,
+		joined:      make(chan struct{}),
+		unsaved:     make(chan struct{}, 1),
+		unsent:      make(chan struct{}, 1),
+		ask:         make(chan struct{}, 1),
+		grants:      trust.Grants{},
+		connections: map[connectionKey]*trackedConn{},
 	}
 	a, grants, err := loadAuthority(cfg.Dir)
 	if err == nil {
@@ -89,7 +97,8 @@ func (k *Keeper) openKey() (err error) {
 }
 
 func errRenamed(cfg Config, joinedAs string) error {
-	reason := fmt.Sprintf("is %q, and the node has joined as %q; to rename it, remove %s and give it a token", cfg.Node, joinedAs, cfg.Dir)
+	reason := fmt.Sprintf("is %q, and the node has joined as %q; to rename it, remove %s and give it a token",
+		cfg.Node, joinedAs, cfg.Dir)
 	return &clusterparts.FieldError{Object: "cluster.Config", Path: "Name", Reason: reason}
 }
 
@@ -132,7 +141,8 @@ func (k *Keeper) DescribeWait() string {
 	return ""
 }
 
-// learn takes grants, and an authority unless that is nil or an earlier generation. It ends the connections that they forbid.
+// learn takes grants, and an authority unless that is nil or an earlier generation. It ends the connections that they
+// forbid.
 func (k *Keeper) learn(a *trust.Authority, grants trust.Grants) {
 	k.mu.Lock()
 	changed := false
@@ -147,7 +157,8 @@ func (k *Keeper) learn(a *trust.Authority, grants trust.Grants) {
 	now := time.Now()
 	changed = k.grants.Merge(grants, now) || changed
 	if !k.cfg.OnlyWorkers {
-		changed = k.grants.Merge(trust.Grants{k.id: {Role: trust.Server, Name: k.cfg.Node, Created: now.UTC()}}, now) || changed
+		changed = k.grants.Merge(trust.Grants{k.id: {Role: trust.Server, Name: k.cfg.Node, Created: now.UTC()}}, now) ||
+			changed
 		changed = changed || k.grants[k.id].Revoked // for Save
 	}
 	k.mu.Unlock()

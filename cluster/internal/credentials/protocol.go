@@ -15,8 +15,9 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
 )
 
-// A connection has a TLS handshake, one request and one answer, each a line of JSON. The server proves the authority with its chain, and
-// the other side then proves a token, or the key of a node, with a certificate of which only the key counts.
+// A connection has a TLS handshake, one request and one answer, each a line of JSON. The server proves the authority
+// with its chain, and the other side then proves a token, or the key of a node, with a certificate of which only the
+// key counts.
 
 type request struct {
 	Cluster string            `json:"cluster,omitempty"` // these are for a node
@@ -33,9 +34,10 @@ func (q request) signedText() []byte {
 }
 
 type answer struct {
-	Refusal string                    `json:"refusal,omitempty"` // a key of refusals
-	Field   string                    `json:"field,omitempty"`   // of a Config that the token or the cluster does not allow
-	Detail  string                    `json:"detail,omitempty"`  // the reason for that, or for any other failure
+	Refusal string `json:"refusal,omitempty"` // a key of refusals
+	// Of a Config that the token or the cluster does not allow.
+	Field   string                    `json:"field,omitempty"`
+	Detail  string                    `json:"detail,omitempty"` // the reason for that, or for any other failure
 	Earlier schema.EarlierServerError `json:"earlier,omitempty"`
 
 	Server json.RawMessage `json:"server,omitempty"` // for a server: a savedAuthority

@@ -19,7 +19,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Serve gives credentials to those who prove a token or a node's key. It returns when the listener is closed and ctx has ended.
+// Serve gives credentials to those who prove a token or a node's key. It returns when the listener is closed and ctx
+// has ended.
 func (r Replica) Serve(ctx context.Context, l net.Listener) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -61,7 +62,10 @@ func (k *Keeper) proveAuthority(raw net.Conn) (*tls.Conn, ed25519.PublicKey, err
 	slices.Reverse(generations)
 	own.Certificate.Certificate = slices.Concat(own.Certificate.Certificate, generations)
 	c := tls.Server(raw, &tls.Config{
-		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{own.Certificate}, ClientAuth: tls.RequireAnyClientCert, SessionTicketsDisabled: true,
+		MinVersion:             tls.VersionTLS13,
+		Certificates:           []tls.Certificate{own.Certificate},
+		ClientAuth:             tls.RequireAnyClientCert,
+		SessionTicketsDisabled: true,
 	})
 	if err := c.Handshake(); err != nil {
 		return nil, nil, err
@@ -70,12 +74,16 @@ func (k *Keeper) proveAuthority(raw net.Conn) (*tls.Conn, ed25519.PublicKey, err
 	return c, key, nil
 }
 
-// answerRequest needs no majority for a key that it knows, except to admit a new node: those that come back may be what the majority lacks.
+// answerRequest needs no majority for a key that it knows, except to admit a new node: those that come back may be what
+// the majority lacks.
 func (r Replica) answerRequest(ctx context.Context, key ed25519.PublicKey, q request) (answer, error) {
 	if q.Worker {
 		return r.admitWorker(ctx, trust.KeyID(key), q)
 	} else if r.cfg.OnlyWorkers {
-		return answer{}, &clusterparts.FieldError{Path: "Token", Reason: "is not for a worker; the servers and clients of this cluster need TLS instead"}
+		return answer{}, &clusterparts.FieldError{
+			Path:   "Token",
+			Reason: "is not for a worker; the servers and clients of this cluster need TLS instead",
+		}
 	}
 	g, err := r.findGrant(ctx, trust.KeyID(key))
 	if err == nil {
@@ -86,7 +94,10 @@ func (r Replica) answerRequest(ctx context.Context, key ed25519.PublicKey, q req
 	}
 	switch {
 	case q.Retire && !g.Token:
-		_, err := r.Store.Update(ctx, func(tx *raftstore.Tx) error { trust.RevokeTx(tx, trust.Grants{trust.KeyID(key): g}); return nil })
+		_, err := r.Store.Update(ctx, func(tx *raftstore.Tx) error {
+			trust.RevokeTx(tx, trust.Grants{trust.KeyID(key): g})
+			return nil
+		})
 		return answer{}, err
 	case g.Role == trust.Client:
 		a, _ := r.snapshot()
@@ -133,9 +144,15 @@ var errNoMajority = errors.New("it cannot reach a majority of the servers")
 func (r Replica) checkNode(g trust.Grant, q request) error {
 	switch {
 	case q.Cluster != r.cfg.Cluster:
-		return &clusterparts.FieldError{Path: "Cluster", Reason: fmt.Sprintf("is %.64q; the cluster is called %q", q.Cluster, r.cfg.Cluster)}
+		return &clusterparts.FieldError{
+			Path:   "Cluster",
+			Reason: fmt.Sprintf("is %.64q; the cluster is called %q", q.Cluster, r.cfg.Cluster),
+		}
 	case g.Name != "" && g.Name != q.Name:
-		return &clusterparts.FieldError{Path: "Name", Reason: fmt.Sprintf("is %.64q; the credential is for %q", q.Name, g.Name)}
+		return &clusterparts.FieldError{
+			Path:   "Name",
+			Reason: fmt.Sprintf("is %.64q; the credential is for %q", q.Name, g.Name),
+		}
 	case q.Name == "" || len(q.Name) > 63 || len(q.Key) != ed25519.PublicKeySize:
 		return errors.New("the request has no valid name and key")
 	}

@@ -21,8 +21,8 @@ type Replica struct {
 	SecretKey keyring.PrivateKey // zero if the node has none
 }
 
-// Follow learns what the store has, until ctx ends. It takes a write whole, so that no server hands out a new authority without
-// knowing who was shut out before it.
+// Follow learns what the store has, until ctx ends. It takes a write whole, so that no server hands out a new authority
+// without knowing who was shut out before it.
 func (r Replica) Follow(ctx context.Context) error {
 	if !r.cfg.OnlyWorkers {
 		if err := r.AwaitJoined(ctx); err != nil {
@@ -60,7 +60,8 @@ func (r Replica) learnStored(stored trust.StoredAuthority, grants trust.Grants) 
 	r.learn(stored.Unlock(r.SecretKey), grants)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.isBehind = r.authority != nil && len(stored.Lineage) > len(r.authority.Lineage) && stored.Lineage.Extends(r.authority.Lineage)
+	r.isBehind = r.authority != nil && len(stored.Lineage) > len(r.authority.Lineage) &&
+		stored.Lineage.Extends(r.authority.Lineage)
 }
 
 // WaitRevision waits until the node obeys the grants and the authority of a revision that its store has reached.
@@ -71,8 +72,8 @@ func (r Replica) WaitRevision(ctx context.Context, rev uint64) error {
 	return r.reached.Wait(ctx, rev)
 }
 
-// Publish writes what the node knows and the store does not: all of it in a new cluster, and after a restore what has happened since the
-// backup. So a restore admits nobody who was shut out.
+// Publish writes what the node knows and the store does not: all of it in a new cluster, and after a restore what has
+// happened since the backup. So a restore admits nobody who was shut out.
 func (r Replica) Publish(ctx context.Context) error {
 	if err := r.WaitRevision(ctx, 0); err != nil { // the stored authority may be the one to keep
 		return err
@@ -113,11 +114,14 @@ func (r Replica) Publish(ctx context.Context) error {
 // publishAuthorityTx reports whether it has overwritten an authority that has no generation in common with a.
 func (r Replica) publishAuthorityTx(tx *raftstore.Tx, a *trust.Authority) bool {
 	stored := trust.ReadAuthorityTx(tx)
-	isOurs, isLater, isLocked := a.Lineage.Extends(stored.Lineage), stored.Lineage.Extends(a.Lineage), stored.Unlock(r.SecretKey) == nil
+	isOurs := a.Lineage.Extends(stored.Lineage)
+	isLater := stored.Lineage.Extends(a.Lineage)
+	isLocked := stored.Unlock(r.SecretKey) == nil
 	switch {
 	case r.cfg.OnlyWorkers && isOurs && isLater:
 		stored.ShareTx(tx, a, r.SecretKey)
-	case r.cfg.OnlyWorkers && !isOurs && len(stored.Holders(schema.ReadServersTx(tx))) > 0: // one of those gives this node its copy
+	case r.cfg.OnlyWorkers && !isOurs && len(stored.Holders(schema.ReadServersTx(tx))) > 0:
+		// One of those gives this node its copy.
 	case isOurs && isLater: // the same
 		if isLocked && r.SecretKey.Public() != "" {
 			trust.PutAuthorityTx(tx, a, r.SecretKey, stored.Copies)
@@ -143,7 +147,8 @@ func (r Replica) KeepPublished(ctx context.Context) error {
 	}
 }
 
-// ClaimName revokes the keys of the nodes that had this one's name before. It is called once the name is known to be this node's.
+// ClaimName revokes the keys of the nodes that had this one's name before. It is called once the name is known to be
+// this node's.
 func (r Replica) ClaimName(ctx context.Context) error {
 	if r.cfg.OnlyWorkers { // a key from when the cluster used tokens is needed if it goes back to them
 		return nil

@@ -52,7 +52,10 @@ func OpenWorker(cfg Config) (_ *Worker, err error) {
 	w, path := &Worker{cfg: cfg}, filepath.Join(cfg.Dir, workerFile)
 	w.key, err = loadKey(cfg.Dir)
 	if err != nil {
-		return nil, fmt.Errorf("cluster: reading the worker's key; if it is lost, remove %s and give the node a token for its name: %w", cfg.Dir, err)
+		return nil, fmt.Errorf(
+			"cluster: reading the worker's key; if it is lost, remove %s and give the node a token for its name: %w",
+			cfg.Dir, err,
+		)
 	}
 	data, err := os.ReadFile(path)
 	if err == nil {
@@ -61,11 +64,14 @@ func OpenWorker(cfg Config) (_ *Worker, err error) {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 	case w.saved.Version > fileVersion:
-		return nil, fmt.Errorf("cluster: %s has format version %d, and this program reads %d: %w", path, w.saved.Version, fileVersion, raftstore.ErrVersion)
+		return nil, fmt.Errorf("cluster: %s has format version %d, and this program reads %d: %w",
+			path, w.saved.Version, fileVersion, raftstore.ErrVersion)
 	case err != nil || len(w.saved.Authority) != ed25519.PublicKeySize:
-		return nil, errors.Join(fmt.Errorf("cluster: %s cannot be read; remove it, and give the node a token", path), err)
+		return nil, errors.Join(fmt.Errorf("cluster: %s cannot be read; remove it, and give the node a token", path),
+			err)
 	case cmp.Or(w.saved.Key, w.ID()) != w.ID():
-		return nil, fmt.Errorf("cluster: the worker has lost the key that it joined with; remove %s, and give the node a token for its name", cfg.Dir)
+		return nil,
+			fmt.Errorf("cluster: the worker has lost the key that it joined with; remove %s, and give the node a token for its name", cfg.Dir)
 	case w.saved.Name != cfg.Node:
 		return nil, errRenamed(cfg, w.saved.Name)
 	}
@@ -83,7 +89,9 @@ func (w *Worker) Cluster() string {
 }
 
 // Join presents the token until it is accepted, or refused for good, or ctx ends. failed gets each other failure.
-func (w *Worker) Join(ctx context.Context, dial Dialer, servers func(context.Context) []string, failed func(error)) error {
+func (w *Worker) Join(
+	ctx context.Context, dial Dialer, servers func(context.Context) []string, failed func(error),
+) error {
 	if w.cfg.Token == nil {
 		return fmt.Errorf("%w, and there is no Config.Token", trust.ErrUnknown)
 	}
@@ -109,7 +117,8 @@ func (w *Worker) Join(ctx context.Context, dial Dialer, servers func(context.Con
 	return nil
 }
 
-// Remember saves what a server has said. From then on a server has to prove that generation of the authority, or a later one.
+// Remember saves what a server has said. From then on a server has to prove that generation of the authority, or a
+// later one.
 func (w *Worker) Remember(authority ed25519.PublicKey, cluster string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -18,8 +18,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// workerFormat1 has a worker's directory in format version 1, with its token and its cluster's rows. It was written once, and must not be
-// written again. Its keys are of no cluster.
+// workerFormat1 has a worker's directory in format version 1, with its token and its cluster's rows. It was written
+// once, and must not be written again. Its keys are of no cluster.
 func workerFormat1(t *testing.T) Config {
 	dir := t.TempDir()
 	must(0, os.CopyFS(dir, os.DirFS("testdata/worker1")))
@@ -41,17 +41,20 @@ func TestAWorkersFormat1Opens(t *testing.T) {
 		}
 		return raftstore.KV{Value: rows[key]}, nil
 	}
-	if g, err := trust.ReadWorkerGrant(get, schema.WorkerKeys+"w1", w.ID()); err != nil || g.Name != "w1" || g.JoinedWith != token {
+	if g, err := trust.ReadWorkerGrant(get, schema.WorkerKeys+"w1", w.ID()); err != nil || g.Name != "w1" ||
+		g.JoinedWith != token {
 		t.Errorf("the key: %+v, %v", g, err)
 	}
 	var given state.NodeInfo
 	g, err := trust.ReadWorkerGrant(get, schema.WorkerTokens+token, token)
-	if !errors.Is(err, trust.ErrExpired) || g.Expires.Sub(g.Created) != 24*time.Hour || json.Unmarshal(g.Node, &given) != nil || given.Labels["site"] != "a" || len(given.Taints) != 1 {
+	if !errors.Is(err, trust.ErrExpired) || g.Expires.Sub(g.Created) != 24*time.Hour ||
+		json.Unmarshal(g.Node, &given) != nil || given.Labels["site"] != "a" || len(given.Taints) != 1 {
 		t.Errorf("the token: %+v, %v", g, err)
 	}
 	var n1 schema.Server
 	must(0, json.Unmarshal(rows[schema.Servers+"n1"], &n1))
-	if n1.ID == "" || n1.Session != 1 || !n1.TLS || trust.DecodeAuthority(rows[schema.Authority]).Copies[n1.SecretKey] == nil {
+	if n1.ID == "" || n1.Session != 1 || !n1.TLS ||
+		trust.DecodeAuthority(rows[schema.Authority]).Copies[n1.SecretKey] == nil {
 		t.Errorf("the server: %+v", n1)
 	}
 }
@@ -62,9 +65,14 @@ func TestAWorkersDamagedLaterOrForeignFileIsRefused(t *testing.T) {
 		t.Errorf("under another name: %v", err)
 	}
 	path := filepath.Join(cfg.Dir, workerFile)
-	for text, isLater := range map[string]bool{"": false, `{"version": 1, "name": "w1"}`: false, `{"version": 2, "authority": 7}`: true} {
+	for text, isLater := range map[string]bool{
+		"":                               false,
+		`{"version": 1, "name": "w1"}`:   false,
+		`{"version": 2, "authority": 7}`: true,
+	} {
 		must(0, os.WriteFile(path, []byte(text), 0o600))
-		if _, err := OpenWorker(cfg); err == nil || !strings.Contains(err.Error(), path) || errors.Is(err, raftstore.ErrVersion) != isLater {
+		_, err := OpenWorker(cfg)
+		if err == nil || !strings.Contains(err.Error(), path) || errors.Is(err, raftstore.ErrVersion) != isLater {
 			t.Errorf("%q: %v", text, err)
 		}
 	}
@@ -80,7 +88,8 @@ func TestATokenDoesNotLeadAWorkerBackToAnEarlierAuthority(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	dial := connect(t, func(c net.Conn) { _, _, _ = old.SecureWorker(c) })
-	if err := w.Join(ctx, dial, func(context.Context) []string { return []string{"old"} }, func(error) { cancel() }); !errors.Is(err, trust.ErrOtherCluster) {
+	err := w.Join(ctx, dial, func(context.Context) []string { return []string{"old"} }, func(error) { cancel() })
+	if !errors.Is(err, trust.ErrOtherCluster) {
 		t.Error(err)
 	}
 }

@@ -1,4 +1,5 @@
-// Package dataplane feeds a node's endpoints, names, proxy, policies and routes from watches. It does not know where those come from.
+// Package dataplane feeds a node's endpoints, names, proxy, policies and routes from watches. It does not know where
+// those come from.
 package dataplane
 
 import (
@@ -37,8 +38,8 @@ type Routes interface {
 	Sync()
 }
 
-// Planes are the parts to feed; those that the node lacks are nil. Set the fields before the first call. The methods are safe for
-// concurrent use.
+// Planes are the parts to feed; those that the node lacks are nil. Set the fields before the first call. The methods
+// are safe for concurrent use.
 type Planes struct {
 	Node     string
 	IsWorker bool
@@ -55,7 +56,8 @@ type Planes struct {
 
 	// Events gets the changes of pods and nodes, since the feeder has the previous version of each anyway.
 	Events *events.Log
-	// SeeNode gets each status of a node, and a zero one when its row is gone, before WaitRevision counts that revision.
+	// SeeNode gets each status of a node, and a zero one when its row is gone, before WaitRevision counts that
+	// revision.
 	SeeNode func(name string, s state.NodeStatus)
 
 	tablesFed watch.Revision // the tracker of endpoints, and the routes
@@ -63,16 +65,30 @@ type Planes struct {
 	namesFed  watch.Revision // the Zone and the Dialer
 }
 
-// Start hands keepRunning the loops that feed the parts until ctx ends. A loop that has failed repairs them when it is run again.
-// That of the Enforcer fails with netpolicy.ErrUnknownNode until the node has a row, and leaves the rules of its predecessor.
-func (p *Planes) Start(ctx context.Context, w Watches, keepRunning func(name string, loop func(context.Context) error)) {
-	follow := func(name string, sync func(uint64) error, inputs ...clusterparts.Input) { // the inputs remember their keys
+// Start hands keepRunning the loops that feed the parts until ctx ends. A loop that has failed repairs them when it is
+// run again. That of the Enforcer fails with netpolicy.ErrUnknownNode until the node has a row, and leaves the rules of
+// its predecessor.
+func (p *Planes) Start(
+	ctx context.Context, w Watches, keepRunning func(name string, loop func(context.Context) error),
+) {
+	follow := func(name string, sync func(uint64) error, inputs ...clusterparts.Input) {
+		// The inputs remember their keys.
 		keepRunning(name, func(ctx context.Context) error { return clusterparts.Follow(ctx, sync, inputs...) })
 	}
-	f := &feeder{Planes: p, pods: make(map[string]seenPod, w.PodCount), traits: unique.Make(podTraits{}), nodes: map[string]state.NodeInfo{}}
+	f := &feeder{
+		Planes: p,
+		pods:   make(map[string]seenPod, w.PodCount),
+		traits: unique.Make(podTraits{}),
+		nodes:  map[string]state.NodeInfo{},
+	}
 	follow("tables", f.syncTables, f.tableInputs(w)...)
 	if p.Policy != nil {
-		f := &policyFeeder{Planes: p, hasAddrs: make(map[string]bool, w.PodCount), podsIn: map[string]int{}, namespaces: map[string]clusterparts.Namespace{}}
+		f := &policyFeeder{
+			Planes:     p,
+			hasAddrs:   make(map[string]bool, w.PodCount),
+			podsIn:     map[string]int{},
+			namespaces: map[string]clusterparts.Namespace{},
+		}
 		follow("policies", f.syncPolicies, f.tableInputs(ctx, w)...)
 	}
 	if p.Endpoints != nil {

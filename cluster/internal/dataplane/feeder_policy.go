@@ -75,14 +75,17 @@ func (f *policyFeeder) withdrawNamespace(name string) error {
 	return f.refreshNamespace(name)
 }
 
-// refreshNamespace makes a namespace exist for policies as long as it has a row or a pod. Otherwise no selector of namespaces
-// would match its pods.
+// refreshNamespace makes a namespace exist for policies as long as it has a row or a pod. Otherwise no selector of
+// namespaces would match its pods.
 func (f *policyFeeder) refreshNamespace(name string) error {
 	switch row, ok := f.namespaces[name]; {
 	case ok:
 		return f.Policy.SetNamespace(row)
 	case f.podsIn[name] > 0:
-		return f.Policy.SetNamespace(clusterparts.Namespace{Name: name, Labels: clusterparts.Labels{clusterparts.LabelNamespaceName: name}})
+		return f.Policy.SetNamespace(clusterparts.Namespace{
+			Name:   name,
+			Labels: clusterparts.Labels{clusterparts.LabelNamespaceName: name},
+		})
 	}
 	return f.Policy.DeleteNamespace(name)
 }

@@ -17,9 +17,14 @@ type podChange struct {
 
 func (podChange) Key() string { return "" }
 
-// podInput is clusterparts.In for a feeder that knows which pods it has, and a watch that sends no Reset. del may get an unknown key,
-// and does not wait for the other inputs' snapshots. Only set and del may change what known yields.
-func podInput(pods clusterparts.Watch[*workload.Pod], known iter.Seq[string], set func(string, *workload.Pod) error, del func(string) error) clusterparts.Input {
+// podInput is clusterparts.In for a feeder that knows which pods it has, and a watch that sends no Reset. del may get
+// an unknown key, and does not wait for the other inputs' snapshots. Only set and del may change what known yields.
+func podInput(
+	pods clusterparts.Watch[*workload.Pod],
+	known iter.Seq[string],
+	set func(string, *workload.Pod) error,
+	del func(string) error,
+) clusterparts.Input {
 	watch := func(ctx context.Context) iter.Seq2[clusterparts.Event[podChange], error] {
 		return func(yield func(clusterparts.Event[podChange], error) bool) { yieldPodChanges(pods(ctx), known, yield) }
 	}
@@ -31,7 +36,11 @@ func podInput(pods clusterparts.Watch[*workload.Pod], known iter.Seq[string], se
 	}, nil)
 }
 
-func yieldPodChanges(events iter.Seq2[clusterparts.Event[*workload.Pod], error], known iter.Seq[string], yield func(clusterparts.Event[podChange], error) bool) {
+func yieldPodChanges(
+	events iter.Seq2[clusterparts.Event[*workload.Pod], error],
+	known iter.Seq[string],
+	yield func(clusterparts.Event[podChange], error) bool,
+) {
 	stale := map[string]bool{} // what a loop that failed has left
 	for key := range known {
 		stale[key] = true

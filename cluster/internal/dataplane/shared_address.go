@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// podForNetwork returns a pod as the trackers see it. One that shares its node's address has the node's ports instead of its own,
-// and a second name for each, by which services find it that know only its number.
+// podForNetwork returns a pod as the trackers see it. One that shares its node's address has the node's ports instead
+// of its own, and a second name for each, by which services find it that know only its number.
 func podForNetwork(p *workload.Pod, mode state.NetworkMode) clusterparts.Pod {
 	out := p.ForNetwork()
 	if mode != state.SharedAddress {
@@ -22,7 +22,11 @@ func podForNetwork(p *workload.Pod, mode state.NetworkMode) clusterparts.Pod {
 	for i, port := range p.Ports[:min(len(p.Ports), len(p.Status.Ports))] {
 		for _, name := range []string{port.Name, portAlias(port.Port, port.Protocol)} {
 			if name != "" && workload.FindPort(out.Ports, name) < 0 {
-				out.Ports = append(out.Ports, clusterparts.PodPort{Name: name, Protocol: port.Protocol, Port: p.Status.Ports[i]})
+				out.Ports = append(out.Ports, clusterparts.PodPort{
+					Name:     name,
+					Protocol: port.Protocol,
+					Port:     p.Status.Ports[i],
+				})
 			}
 		}
 	}
@@ -30,7 +34,8 @@ func podForNetwork(p *workload.Pod, mode state.NetworkMode) clusterparts.Pod {
 }
 
 func portAlias(port uint16, protocol clusterparts.Protocol) string {
-	return "of-" + strconv.Itoa(int(port)) + "-" + map[clusterparts.Protocol]string{"": "t", "TCP": "t", "UDP": "u", "SCTP": "s"}[protocol]
+	return "of-" + strconv.Itoa(int(port)) + "-" +
+		map[clusterparts.Protocol]string{"": "t", "TCP": "t", "UDP": "u", "SCTP": "s"}[protocol]
 }
 
 // serviceForNetwork is the counterpart of podForNetwork.

@@ -19,9 +19,11 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// settleChange is the barrier for a worker. The start of a pod that no policy names waits for nobody, once all have the policies.
+// settleChange is the barrier for a worker. The start of a pod that no policy names waits for nobody, once all have the
+// policies.
 func (s *session) settleChange(ctx context.Context, c feed.Change) (none workerapi.None, _ error) {
-	x, err := s.awaitIndex(ctx, c.Revision) // so the revision exists: the servers' rounds would wait for any other for ever
+	// So the revision exists: the servers' rounds would wait for any other for ever.
+	x, err := s.awaitIndex(ctx, c.Revision)
 	if err != nil {
 		return none, err
 	}
@@ -57,8 +59,8 @@ func (d *Dispatcher) HasWorkers() bool {
 	return d.hasWorkers.Load()
 }
 
-// WaitWorkers waits until the workers that a change concerns know of it, whichever server they have. The caller has waited for the
-// servers themselves. The error is ctx's.
+// WaitWorkers waits until the workers that a change concerns know of it, whichever server they have. The caller has
+// waited for the servers themselves. The error is ctx's.
 func (d *Dispatcher) WaitWorkers(ctx context.Context, c feed.Change) error {
 	for d.HasWorkers() {
 		x, err := d.awaitIndex(ctx, c.Revision)
@@ -80,7 +82,8 @@ func (d *Dispatcher) WaitWorkers(ctx context.Context, c feed.Change) error {
 	return nil
 }
 
-// waitWorkersOf does without the answer of a server that has no workers any more: each has caught up with another, or lost its lease.
+// waitWorkersOf does without the answer of a server that has no workers any more: each has caught up with another, or
+// lost its lease.
 func (d *Dispatcher) waitWorkersOf(ctx context.Context, x *feed.Index, server string, c feed.Change) error {
 	if server == d.cfg.Server {
 		return x.WaitConfirmed(ctx, c)
@@ -108,13 +111,14 @@ const BarrierRequest = "workers"
 // AcceptBarrier is a peer.Handler. On its connection another server asks for the progress of this one's workers.
 func (d *Dispatcher) AcceptBarrier(string, json.RawMessage) (func(context.Context, *peer.Conn) error, error) {
 	handlers := workerapi.Handlers[*Dispatcher]{}
-	workerapi.Handle(handlers, workerapi.Settle, func(d *Dispatcher, ctx context.Context, c feed.Change) (none workerapi.None, _ error) {
-		x, err := d.index.Await(ctx)
-		if err != nil {
-			return none, err
-		}
-		return none, x.WaitConfirmed(ctx, c)
-	})
+	workerapi.Handle(handlers, workerapi.Settle,
+		func(d *Dispatcher, ctx context.Context, c feed.Change) (none workerapi.None, _ error) {
+			x, err := d.index.Await(ctx)
+			if err != nil {
+				return none, err
+			}
+			return none, x.WaitConfirmed(ctx, c)
+		})
 	answer := func(ctx context.Context, request []byte) []byte { return handlers.Answer(ctx, d, request) }
 	return func(ctx context.Context, c *peer.Conn) error {
 		return link.New(c, link.Config{Idle: 2 * d.otherServers.idle, Answer: answer, MaxCalls: 1 << 16}).Run(ctx)
@@ -139,7 +143,8 @@ func (s *serverLinks) askServer(ctx context.Context, server string, addr netip.A
 	if err != nil {
 		return err
 	}
-	if _, err = workerapi.Settle.Call(ctx, l.Call, c); ctx.Err() != nil { // it may be dead without knowing it; the other calls are repeated
+	if _, err = workerapi.Settle.Call(ctx, l.Call, c); ctx.Err() != nil {
+		// It may be dead without knowing it; the other calls are repeated.
 		l.End(ctx.Err())
 	}
 	return err

@@ -30,8 +30,14 @@ func newHandlers() workerapi.Handlers[*session] {
 	return h
 }
 
-// handleMethod adds a handler that costs so many tokens of the worker's budget. One that costs none is never held up by its writes.
-func handleMethod[Args, Result any](h workerapi.Handlers[*session], m workerapi.Method[Args, Result], cost int, serve func(*session, context.Context, Args) (Result, error)) {
+// handleMethod adds a handler that costs so many tokens of the worker's budget. One that costs none is never held up by
+// its writes.
+func handleMethod[Args, Result any](
+	h workerapi.Handlers[*session],
+	m workerapi.Method[Args, Result],
+	cost int,
+	serve func(*session, context.Context, Args) (Result, error),
+) {
 	workerapi.Handle(h, m, serve)
 	unpaid := h[byte(m)]
 	h[byte(m)] = func(s *session, ctx context.Context, args []byte) (any, error) {
@@ -53,7 +59,8 @@ func (s *session) answerCall(ctx context.Context, request []byte) []byte {
 	return s.handlers.Answer(ctx, s, request)
 }
 
-// promiseRevision sees to it that the worker's feed reaches the revision of a call's result. A feed that is yet to begin will.
+// promiseRevision sees to it that the worker's feed reaches the revision of a call's result. A feed that is yet to
+// begin will.
 func (s *session) promiseRevision(rev raftstore.Revision, err error) (raftstore.Revision, error) {
 	s.promised.Set(rev)
 	if f := s.feed.Get(); f != nil && err == nil {

@@ -1,5 +1,5 @@
-// Package dispatcher is a server's side of its workers. Whatever a worker sends is input: each call is checked against the name that
-// its key has in the store, and is limited in size and rate. ../feed/DESIGN.md has the reasons.
+// Package dispatcher is a server's side of its workers. Whatever a worker sends is input: each call is checked against
+// the name that its key has in the store, and is limited in size and rate. ../feed/DESIGN.md has the reasons.
 package dispatcher
 
 import (
@@ -80,10 +80,23 @@ func New(ctx context.Context, cfg Config) *Dispatcher {
 		_, _ = cfg.Store.Get(ctx, schema.Settings) // without a majority a few get in, and are told so
 	}
 	return &Dispatcher{
-		cfg: cfg, opened: time.Now(), handlers: newHandlers(), sessions: map[string]*session{}, accounts: map[string]*account{},
-		handshakes:   pacer{interval: time.Second / time.Duration(cfg.ConnectRate), burst: time.Second / 10, patience: cfg.Timings.Lease / 4},
-		entrance:     turnstile{awaitRound: awaitRound, patience: cfg.Timings.Lease / 2, turn: make(chan struct{}, 1)},
-		otherServers: serverLinks{life: ctx, peers: cfg.Peers, idle: 2 * cfg.Timings.Failover, links: map[string]*link.Link{}},
+		cfg:      cfg,
+		opened:   time.Now(),
+		handlers: newHandlers(),
+		sessions: map[string]*session{},
+		accounts: map[string]*account{},
+		handshakes: pacer{
+			interval: time.Second / time.Duration(cfg.ConnectRate),
+			burst:    time.Second / 10,
+			patience: cfg.Timings.Lease / 4,
+		},
+		entrance: turnstile{awaitRound: awaitRound, patience: cfg.Timings.Lease / 2, turn: make(chan struct{}, 1)},
+		otherServers: serverLinks{
+			life:  ctx,
+			peers: cfg.Peers,
+			idle:  2 * cfg.Timings.Failover,
+			links: map[string]*link.Link{},
+		},
 	}
 }
 
@@ -119,8 +132,15 @@ func (d *Dispatcher) FollowStore(ctx context.Context, pods *table.Cache[*workloa
 	g.Go(func() error { return d.followKeys(ctx) })
 	g.Go(func() error {
 		defer d.index.Set(nil)
-		cfg := feed.Config{Server: d.cfg.Server, Mode: d.cfg.Network.Mode, Store: d.cfg.Store, Pods: pods, Secrets: d.cfg.Tables.Secrets}
-		cfg.Patience = d.cfg.Timings.WorkerLease() + d.cfg.Timings.Lease // a dead worker has lost its lease by then, even across an election
+		cfg := feed.Config{
+			Server:  d.cfg.Server,
+			Mode:    d.cfg.Network.Mode,
+			Store:   d.cfg.Store,
+			Pods:    pods,
+			Secrets: d.cfg.Tables.Secrets,
+		}
+		// A dead worker has lost its lease by then, even across an election.
+		cfg.Patience = d.cfg.Timings.WorkerLease() + d.cfg.Timings.Lease
 		return retry.CatchPanic(func() error { return feed.Follow(ctx, cfg, d.index.Set) })
 	})
 	return g.Wait()
@@ -128,7 +148,8 @@ func (d *Dispatcher) FollowStore(ctx context.Context, pods *table.Cache[*workloa
 
 // followKeys ends the connection of a worker that has lost its key.
 func (d *Dispatcher) followKeys(ctx context.Context) error {
-	for ev, err := range d.cfg.Store.Watch(ctx, raftstore.Range{Prefix: schema.WorkerKeys, KeysOnly: true}, raftstore.Local()) {
+	for ev, err := range d.cfg.Store.Watch(ctx, raftstore.Range{Prefix: schema.WorkerKeys, KeysOnly: true},
+		raftstore.Local()) {
 		if err != nil {
 			return err
 		}

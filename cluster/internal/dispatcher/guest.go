@@ -15,10 +15,12 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// serveGuest serves the worker's own calls of the store. A client may begin its next connection before it has closed the last.
+// serveGuest serves the worker's own calls of the store. A client may begin its next connection before it has closed
+// the last.
 func (s *session) serveGuest(ctx context.Context, c net.Conn) {
 	if s.guests.Add(1) <= 2 {
-		_ = s.cfg.Store.ServeGuest(ctx, c, raftstore.Guest{Name: s.worker, Check: s.checkGuestTxn}) // the client sees the stream end
+		// The client sees the stream end.
+		_ = s.cfg.Store.ServeGuest(ctx, c, raftstore.Guest{Name: s.worker, Check: s.checkGuestTxn})
 	}
 	s.guests.Add(-1)
 }
@@ -43,7 +45,10 @@ func (s *session) checkGuestTxn(ctx context.Context, t raftstore.Txn) (err error
 	}
 	if node := x.Node(s.worker); s.cfg.Permissions != nil {
 		node.Name, node.Status = s.worker, state.NodeStatus{} // that is the worker's own word
-		err = retry.CatchPanic(func() error { g.granted[0].Read, g.granted[0].Write = s.cfg.Permissions(node); return nil })
+		err = retry.CatchPanic(func() error {
+			g.granted[0].Read, g.granted[0].Write = s.cfg.Permissions(node)
+			return nil
+		})
 	}
 	if err == nil {
 		err = g.checkTxn(ctx, &t)
@@ -93,7 +98,8 @@ func (g *guestCheck) checkOp(ctx context.Context, t *raftstore.Txn, op raftstore
 	if err != nil && isOneKey && g.checkStorageWrite(ctx, t, op) == nil {
 		return nil
 	} else if errors.Is(err, raftstore.ErrDenied) {
-		return fmt.Errorf("%s; see cluster.WorkerRules.Permissions", strings.TrimPrefix(err.Error(), raftstore.ErrDenied.Error()+": "))
+		return fmt.Errorf("%s; see cluster.WorkerRules.Permissions",
+			strings.TrimPrefix(err.Error(), raftstore.ErrDenied.Error()+": "))
 	}
 	return err
 }

@@ -38,9 +38,9 @@ func (p *pacer) takeTokens(ctx context.Context, n int) error {
 	return nil
 }
 
-// turnstile lets connections through in batches, with a round of the store's between them. A fixed rate is too much for a server that is
-// short of CPU: the handshakes would hold up its election, for lack of which yet more workers would connect anew. It is safe for
-// concurrent use.
+// turnstile lets connections through in batches, with a round of the store's between them. A fixed rate is too much for
+// a server that is short of CPU: the handshakes would hold up its election, for lack of which yet more workers would
+// connect anew. It is safe for concurrent use.
 type turnstile struct {
 	awaitRound func(context.Context)
 	patience   time.Duration
@@ -86,9 +86,13 @@ type account struct {
 
 func newAccount(t timing.Timings) *account {
 	return &account{
-		budget:    &pacer{interval: time.Second / tokensPerSecond, burst: 10 * time.Second, patience: t.Lease / 2},
-		upkeep:    &pacer{interval: time.Second / tokensPerSecond, burst: 10 * time.Second, patience: t.Lease / 2},
-		rowWrites: &pacer{interval: min(t.Lease/3, 3*time.Second), burst: min(10*t.Lease, 90*time.Second), patience: t.Lease / 2},
+		budget: &pacer{interval: time.Second / tokensPerSecond, burst: 10 * time.Second, patience: t.Lease / 2},
+		upkeep: &pacer{interval: time.Second / tokensPerSecond, burst: 10 * time.Second, patience: t.Lease / 2},
+		rowWrites: &pacer{
+			interval: min(t.Lease/3, 3*time.Second),
+			burst:    min(10*t.Lease, 90*time.Second),
+			patience: t.Lease / 2,
+		},
 		resources: map[string]bool{},
 	}
 }

@@ -40,7 +40,8 @@ func (s *session) renewLease(ctx context.Context, lease raftstore.LeaseID) (time
 	if err := s.checkKey(ctx); err != nil { // a revocation that comes back after a restore leaves its row as it is
 		return 0, err
 	}
-	kv, err := s.cfg.Store.Get(ctx, schema.Leases+s.worker, raftstore.Local()) // the replica has all that was before the Hello
+	// The replica has all that was before the Hello.
+	kv, err := s.cfg.Store.Get(ctx, schema.Leases+s.worker, raftstore.Local())
 	if errors.Is(err, raftstore.ErrNotFound) || err == nil && kv.Lease != lease {
 		return 0, raftstore.ErrNoLease
 	}
@@ -87,8 +88,8 @@ func (s *session) removeNode(ctx context.Context, q workerapi.Session) (none wor
 	return none, s.row.Remove(ctx, q.Number)
 }
 
-// vetAttributes returns what the worker's row is to say. A protected label is left out with a warning, and not refused: a new rule
-// would otherwise stop the workers that it is about.
+// vetAttributes returns what the worker's row is to say. A protected label is left out with a warning, and not refused:
+// a new rule would otherwise stop the workers that it is about.
 func (s *session) vetAttributes(ctx context.Context, a state.NodeAttributes) (state.NodeAttributes, error) {
 	errs := validation.FieldErrors{Object: "cluster.Config"}
 	if err := cmp.Or(workerapi.CheckAttributes(a), s.rowWrites.takeTokens(ctx, 1)); err != nil {
@@ -97,10 +98,14 @@ func (s *session) vetAttributes(ctx context.Context, a state.NodeAttributes) (st
 		errs.Addf("Resources", "must have at most %d names, with those that the worker has had before", maxResources)
 	}
 	for _, addr := range a.Addrs {
-		if slices.ContainsFunc(slices.Concat(s.cfg.Network.Pods, s.cfg.Network.Services), func(p netip.Prefix) bool { return p.Contains(addr) }) {
+		if slices.ContainsFunc(slices.Concat(s.cfg.Network.Pods, s.cfg.Network.Services), func(p netip.Prefix) bool {
+			return p.Contains(addr)
+		}) {
 			errs.Addf("Advertise", "is %v; must not be among the addresses of pods and services", addr)
-		} else if from := s.from.Addr().WithZone(""); addr.IsLoopback() && !from.IsLoopback() || addr.IsLinkLocalUnicast() && addr != from {
-			errs.Addf("Advertise", "is %v, which means something else on other machines", addr) // and they would send its pods' requests there
+		} else if from := s.from.Addr().WithZone(""); addr.IsLoopback() && !from.IsLoopback() ||
+			addr.IsLinkLocalUnicast() && addr != from {
+			// And they would send its pods' requests there.
+			errs.Addf("Advertise", "is %v, which means something else on other machines", addr)
 		}
 	}
 	var refused []string
@@ -113,14 +118,17 @@ func (s *session) vetAttributes(ctx context.Context, a state.NodeAttributes) (st
 	if len(refused) > 0 {
 		warnings := map[string]string{}
 		maps.Copy(warnings, a.Warnings)
-		a.Warnings, warnings[state.LabelsRefused] = warnings, events.Shorten("only an operator or a token can give it "+strings.Join(refused, ", "))
+		a.Warnings = warnings
+		warnings[state.LabelsRefused] = events.Shorten("only an operator or a token can give it " +
+			strings.Join(refused, ", "))
 	}
 	return a, errs.Err()
 }
 
 // describingLabels are those of Kubernetes' own that a kubelet may give itself.
 var describingLabels = []string{
-	clusterparts.LabelHostname, "kubernetes.io/os", "kubernetes.io/arch", clusterparts.LabelZone, "topology.kubernetes.io/region",
+	clusterparts.LabelHostname, "kubernetes.io/os", "kubernetes.io/arch", clusterparts.LabelZone,
+	"topology.kubernetes.io/region",
 	"beta.kubernetes.io/os", "beta.kubernetes.io/arch", "beta.kubernetes.io/instance-type",
 	"failure-domain.beta.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/region",
 }
@@ -128,9 +136,12 @@ var describingLabels = []string{
 func (d *Dispatcher) isProtected(key string) bool {
 	domain, _, _ := strings.Cut(key, "/")
 	isUnder := func(domains ...string) bool {
-		return slices.ContainsFunc(domains, func(parent string) bool { return strings.HasSuffix("."+domain, "."+parent) })
+		return slices.ContainsFunc(domains, func(parent string) bool {
+			return strings.HasSuffix("."+domain, "."+parent)
+		})
 	}
-	describes := slices.Contains(describingLabels, key) || isUnder("node.kubernetes.io", "kubelet.kubernetes.io") || strings.HasPrefix(key, workload.LabelCSIDriver)
+	describes := slices.Contains(describingLabels, key) || isUnder("node.kubernetes.io", "kubelet.kubernetes.io") ||
+		strings.HasPrefix(key, workload.LabelCSIDriver)
 	return isUnder("kubernetes.io", "k8s.io", "clusterparts.github.io") && !describes ||
 		slices.ContainsFunc(d.cfg.ProtectedLabels, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 }

@@ -21,8 +21,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// findPlacement returns workload.ErrMoved unless the placement is this worker's. Its number names its node, so a write that is
-// conditional on that needs no further check.
+// findPlacement returns workload.ErrMoved unless the placement is this worker's. Its number names its node, so a write
+// that is conditional on that needs no further check.
 func (s *session) findPlacement(ctx context.Context, q workerapi.Placement) (*workload.Pod, error) {
 	if _, err := s.feed.Await(ctx); err != nil { // before that, the worker may know more than the index
 		return nil, err
@@ -37,8 +37,11 @@ func (s *session) findPlacement(ctx context.Context, q workerapi.Placement) (*wo
 	return nil, workload.ErrMoved
 }
 
-// writePlacement takes a placement that has ended for one that needs no write. The revision lets the worker hear of that.
-func (s *session) writePlacement(ctx context.Context, q workerapi.Placement, write func(*workload.Pod) (raftstore.Revision, error)) (rev raftstore.Revision, _ error) {
+// writePlacement takes a placement that has ended for one that needs no write. The revision lets the worker hear of
+// that.
+func (s *session) writePlacement(
+	ctx context.Context, q workerapi.Placement, write func(*workload.Pod) (raftstore.Revision, error),
+) (rev raftstore.Revision, _ error) {
 	p, err := s.findPlacement(ctx, q)
 	if err == nil {
 		rev, err = write(p)
@@ -69,7 +72,8 @@ func (s *session) reportPod(ctx context.Context, q workerapi.Placement) (raftsto
 	})
 }
 
-// describeOwnNode leaves out the addresses of servers that the worker does not come from. Its pods would lead to any port there.
+// describeOwnNode leaves out the addresses of servers that the worker does not come from. Its pods would lead to any
+// port there.
 func (s *session) describeOwnNode(x *feed.Index) state.NodeStatus {
 	node, from := x.Node(s.worker).Status, s.from.Addr()
 	if !from.IsLoopback() && !x.IsServerAddr(from) {
@@ -92,8 +96,8 @@ func countTextBytes(s *workload.PodStatus) int {
 	return n
 }
 
-// checkPodStatus refuses what no agent reports. Above all a pod cannot have another's address, by which it would get that one's place
-// in policies.
+// checkPodStatus refuses what no agent reports. Above all a pod cannot have another's address, by which it would get
+// that one's place in policies.
 func checkPodStatus(p *workload.Pod, s *workload.PodStatus, node state.NodeStatus, mode state.NetworkMode) error {
 	errs := validation.FieldErrors{Object: "PodStatus of " + p.Key()}
 	isForeign := func(addr netip.Addr) bool {
@@ -103,19 +107,27 @@ func checkPodStatus(p *workload.Pod, s *workload.PodStatus, node state.NodeStatu
 		return !slices.ContainsFunc(node.Prefixes, func(own netip.Prefix) bool { return own.Contains(addr) })
 	}
 	// The machine may have come back with other addresses.
-	if n := len(s.Addrs); !slices.Equal(s.Addrs, p.Status.Addrs) && (n > 2 || n == 2 && s.Addrs[0].Is4() == s.Addrs[1].Is4() || slices.ContainsFunc(s.Addrs, isForeign)) {
+	n := len(s.Addrs)
+	if !slices.Equal(s.Addrs, p.Status.Addrs) &&
+		(n > 2 || n == 2 && s.Addrs[0].Is4() == s.Addrs[1].Is4() || slices.ContainsFunc(s.Addrs, isForeign)) {
 		errs.Add("Addrs", "must be the node's, and at most one per family")
 	}
-	if !slices.Contains([]workload.Phase{workload.Pending, workload.Starting, workload.Running, workload.Succeeded, workload.Failed}, s.Phase) {
+	if !slices.Contains([]workload.Phase{
+		workload.Pending, workload.Starting, workload.Running, workload.Succeeded, workload.Failed,
+	}, s.Phase) {
 		errs.Add("Phase", "is unknown")
 	}
-	if len(s.Ports) > len(p.Ports) || len(s.Containers) > 1+len(p.Init)+len(p.Containers) || len(s.Debug) > len(p.Debug) {
+	if len(s.Ports) > len(p.Ports) || len(s.Containers) > 1+len(p.Init)+len(p.Containers) ||
+		len(s.Debug) > len(p.Debug) {
 		errs.Add("Ports", "and Containers must be those of the pod")
 	}
-	if min(s.Restarts, s.Evictions) < 0 || max(s.Restarts-p.Status.Restarts, s.Evictions-p.Status.Evictions) > 1<<24 { // the next node goes on counting
+	if min(s.Restarts, s.Evictions) < 0 || max(s.Restarts-p.Status.Restarts, s.Evictions-p.Status.Evictions) > 1<<24 {
+		// The next node goes on counting.
 		errs.Add("Restarts", "and Evictions must be counts")
 	}
-	if len(s.Unfit) > agent.MaxUnfit || slices.ContainsFunc(s.Unfit, func(name string) bool { return name != p.Status.Node && !slices.Contains(p.Status.Unfit, name) }) {
+	if len(s.Unfit) > agent.MaxUnfit || slices.ContainsFunc(s.Unfit, func(name string) bool {
+		return name != p.Status.Node && !slices.Contains(p.Status.Unfit, name)
+	}) {
 		errs.Add("Unfit", "can gain only the node's own name")
 	}
 	if countTextBytes(s) > maxTextBytes*(1+len(s.Containers)+len(s.Debug)) {
@@ -172,5 +184,9 @@ func (s *session) checkMetricName(ctx context.Context, p *workload.Pod, metric s
 			return nil
 		}
 	}
-	return &clusterparts.FieldError{Object: "Reading of " + p.Owner, Path: "metric", Reason: fmt.Sprintf("is new, and the set has %d already", maxMetrics)}
+	return &clusterparts.FieldError{
+		Object: "Reading of " + p.Owner,
+		Path:   "metric",
+		Reason: fmt.Sprintf("is new, and the set has %d already", maxMetrics),
+	}
 }

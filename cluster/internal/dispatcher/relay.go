@@ -15,9 +15,11 @@ import (
 // RelayRequest is the name under which a server serves [Dispatcher.AcceptRelay].
 const RelayRequest = "worker"
 
-// DialWorker returns a stream for one request of package peer, through the worker's server. ctx limits the life of the stream.
+// DialWorker returns a stream for one request of package peer, through the worker's server. ctx limits the life of the
+// stream.
 func (d *Dispatcher) DialWorker(ctx context.Context, worker string) (net.Conn, error) {
-	lease, _ := d.cfg.Store.Get(ctx, schema.Leases+worker, raftstore.Local()) // without one it may still be connected here
+	// Without one it may still be connected here.
+	lease, _ := d.cfg.Store.Get(ctx, schema.Leases+worker, raftstore.Local())
 	if server := string(lease.Value); server != "" && server != d.cfg.Server {
 		row, err := d.cfg.Tables.Nodes.Get(ctx, server, raftstore.Local())
 		if err != nil || row.Value.Status.Worker {

@@ -71,7 +71,12 @@ func (d *Dispatcher) serveWorker(ctx context.Context, raw net.Conn) error {
 		return err
 	}
 	refusal := d.checkHello(ctx, hello, keyID)
-	welcome := workerapi.Welcome{Version: workerapi.Version, Server: d.cfg.Server, Cluster: d.cfg.Store.Stats().Cluster, Failure: workerapi.Describe(refusal)}
+	welcome := workerapi.Welcome{
+		Version: workerapi.Version,
+		Server:  d.cfg.Server,
+		Cluster: d.cfg.Store.Stats().Cluster,
+		Failure: workerapi.Describe(refusal),
+	}
 	if err := cmp.Or(workerapi.Send(c, welcome), refusal); err != nil {
 		return err
 	}
@@ -97,7 +102,8 @@ func (d *Dispatcher) checkHello(ctx context.Context, hello workerapi.Hello, keyI
 		return err
 	}
 	errs := validation.FieldErrors{Object: "cluster.Config"}
-	if most := max(d.cfg.Timings.Failover, 5*time.Minute); hello.Failover < 2*time.Second || hello.Failover > most { // Forget waits for it
+	if most := max(d.cfg.Timings.Failover, 5*time.Minute); hello.Failover < 2*time.Second || hello.Failover > most {
+		// Forget waits for it.
 		errs.Addf("Failover", "is %v; must be 2s to %v for a worker of these servers", hello.Failover, most)
 	}
 	if !slices.Equal(hello.Pods, d.cfg.Network.Pods) {
@@ -112,7 +118,8 @@ func (d *Dispatcher) readKey(ctx context.Context, worker, keyID string) error {
 	return d.hideOwnEnd(err)
 }
 
-// hideOwnEnd keeps a worker from taking for its own the reason why this server's store has stopped, such as raftstore.ErrRemoved.
+// hideOwnEnd keeps a worker from taking for its own the reason why this server's store has stopped, such as
+// raftstore.ErrRemoved.
 func (d *Dispatcher) hideOwnEnd(err error) error {
 	if err != nil {
 		if _, stopped := d.cfg.Store.Get(context.Background(), schema.Settings, raftstore.Local()); stopped != nil {
@@ -145,7 +152,13 @@ func (d *Dispatcher) newSession(c net.Conn, hello workerapi.Hello, keyID string)
 		Timings: timing.For(hello.Failover), Settings: cfg.Settings, Pods: cfg.Network.Pods,
 	}}
 	s.from, _ = netip.ParseAddrPort(c.RemoteAddr().String())
-	s.link = link.New(c, link.Config{Idle: s.row.Timings.Restart, Answer: s.answerCall, MaxCalls: maxCalls, Accept: s.serveStream, MaxStreams: maxStreams})
+	s.link = link.New(c, link.Config{
+		Idle:       s.row.Timings.Restart,
+		Answer:     s.answerCall,
+		MaxCalls:   maxCalls,
+		Accept:     s.serveStream,
+		MaxStreams: maxStreams,
+	})
 	d.mu.Lock()
 	earlier := d.sessions[s.worker]
 	s.account = cmp.Or(d.accounts[s.worker], newAccount(cfg.Timings))
@@ -251,11 +264,12 @@ func (s *session) receiveProgress(ctx context.Context, c net.Conn, f *feed.Feed)
 	}
 }
 
-// signLease makes the worker's lease name this server, if it has one and is not Away. Until then the server that it had before answers
-// for it in barriers. With always there is a write in any case.
+// signLease makes the worker's lease name this server, if it has one and is not Away. Until then the server that it had
+// before answers for it in barriers. With always there is a write in any case.
 func (s *session) signLease(ctx context.Context, always bool) (raftstore.Revision, error) {
 	return s.cfg.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		if kv, _ := tx.Get(schema.Leases + s.worker); len(kv.Value) > 0 && (always || string(kv.Value) != s.cfg.Server) {
+		kv, _ := tx.Get(schema.Leases + s.worker)
+		if len(kv.Value) > 0 && (always || string(kv.Value) != s.cfg.Server) {
 			tx.Put(kv.Key, []byte(s.cfg.Server), raftstore.OnLease(kv.Lease))
 		}
 		return nil

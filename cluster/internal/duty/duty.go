@@ -1,4 +1,5 @@
-// Package duty runs the loops of an addon that hold something in the store, and that an orderly shutdown ends before the node stops.
+// Package duty runs the loops of an addon that hold something in the store, and that an orderly shutdown ends before
+// the node stops.
 package duty
 
 import (
@@ -22,7 +23,9 @@ type Duty struct {
 }
 
 // Run runs loop until ctx ends or End is called. After each failure it logs that, and waits for up to maxWait.
-func (d *Duty) Run(ctx context.Context, maxWait time.Duration, log *slog.Logger, what string, loop func(context.Context) error) {
+func (d *Duty) Run(
+	ctx context.Context, maxWait time.Duration, log *slog.Logger, what string, loop func(context.Context) error,
+) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	done := make(chan struct{})
@@ -69,9 +72,11 @@ type Granter interface {
 	Grant(context.Context, time.Duration) (*raftstore.Lease, error)
 }
 
-// WithLease calls f with a new lease, and a context that ends before that does. Afterwards the lease is revoked, also after
-// [Duty.End], unless the node is closed, which must not wait for a majority: it then runs out.
-func WithLease(ctx context.Context, store Granter, ttl time.Duration, f func(context.Context, raftstore.LeaseID) error) error {
+// WithLease calls f with a new lease, and a context that ends before that does. Afterwards the lease is revoked, also
+// after [Duty.End], unless the node is closed, which must not wait for a majority: it then runs out.
+func WithLease(
+	ctx context.Context, store Granter, ttl time.Duration, f func(context.Context, raftstore.LeaseID) error,
+) error {
 	lease, err := store.Grant(ctx, ttl)
 	if err != nil {
 		return err

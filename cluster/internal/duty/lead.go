@@ -12,9 +12,15 @@ import (
 // resignTime is how long a node that is closed tries to give up its term. Without a majority that cannot succeed.
 const resignTime = 200 * time.Millisecond
 
-// Lead wins an election and calls f for one term, with a context that ends with that. Unlike raftstore.Store.Lead, it does not hold up
-// the closing of a node that has no majority.
-func Lead(ctx context.Context, store *raftstore.Store, election string, ttl time.Duration, f func(context.Context, *raftstore.Held) error) error {
+// Lead wins an election and calls f for one term, with a context that ends with that. Unlike raftstore.Store.Lead, it
+// does not hold up the closing of a node that has no majority.
+func Lead(
+	ctx context.Context,
+	store *raftstore.Store,
+	election string,
+	ttl time.Duration,
+	f func(context.Context, *raftstore.Held) error,
+) error {
 	held, err := store.Campaign(ctx, election, nil, raftstore.HoldTTL(ttl))
 	if err != nil {
 		return err

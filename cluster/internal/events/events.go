@@ -62,7 +62,8 @@ func (l *Log) Record(e state.Event) {
 	}
 }
 
-// Follow calls yield for the events of the ring and for each later one, until that returns false or ctx ends, whose cause it returns.
+// Follow calls yield for the events of the ring and for each later one, until that returns false or ctx ends, whose
+// cause it returns.
 func (l *Log) Follow(ctx context.Context, yield func(state.Event) bool) error {
 	for next := uint64(0); ctx.Err() == nil; {
 		if e, changed := l.takeEvent(&next); changed != nil {
@@ -77,7 +78,8 @@ func (l *Log) Follow(ctx context.Context, yield func(state.Event) bool) error {
 	return context.Cause(ctx)
 }
 
-// takeEvent returns the first that the ring has from a number on, and advances that. If there is none, it returns what to wait for.
+// takeEvent returns the first that the ring has from a number on, and advances that. If there is none, it returns what
+// to wait for.
 func (l *Log) takeEvent(next *uint64) (_ state.Event, changed <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -91,7 +93,8 @@ func (l *Log) takeEvent(next *uint64) (_ state.Event, changed <-chan struct{}) {
 	return state.Event{}, l.changed
 }
 
-// PodState is what RecordPod needs of a pod's previous version. It is comparable, and without Placement most pods have the same.
+// PodState is what RecordPod needs of a pod's previous version. It is comparable, and without Placement most pods have
+// the same.
 type PodState struct {
 	Placement     uint64
 	Phase         workload.Phase
@@ -105,11 +108,20 @@ type PodState struct {
 // StateOf returns the state of a pod.
 func StateOf(p *workload.Pod) PodState {
 	s := &p.Status
-	return PodState{s.Placement, s.Phase, s.Stop, s.Message, s.Restarts, s.Node != "", s.Ready, !s.Started.IsZero() || p.Finished() && s.Exit != nil && !s.Exit.Started.IsZero()}
+	return PodState{
+		s.Placement,
+		s.Phase,
+		s.Stop,
+		s.Message,
+		s.Restarts,
+		s.Node != "",
+		s.Ready,
+		!s.Started.IsZero() || p.Finished() && s.Exit != nil && !s.Exit.Started.IsZero(),
+	}
 }
 
-// RecordPod records that a pod was placed or has started, and the most telling other difference between two of its versions. before is
-// zero for a new one, and p nil for one that is gone.
+// RecordPod records that a pod was placed or has started, and the most telling other difference between two of its
+// versions. before is zero for a new one, and p nil for one that is gone.
 func (l *Log) RecordPod(key string, before PodState, p *workload.Pod) {
 	if p == nil {
 		l.Record(state.Event{Object: "pod " + key, Reason: "Deleted"})
@@ -187,8 +199,8 @@ func newTrouble(old, s state.NodeStatus) string {
 	return ""
 }
 
-// Logger returns a logger that passes all on to next, and makes an event of each warning, so that the page shows them even if next
-// discards them.
+// Logger returns a logger that passes all on to next, and makes an event of each warning, so that the page shows them
+// even if next discards them.
 func (l *Log) Logger(next *slog.Logger) *slog.Logger {
 	return slog.New(&warningRecorder{next.Handler(), l})
 }

@@ -12,7 +12,9 @@ import (
 func TestEvictedKeepsItsReason(t *testing.T) {
 	var l Log
 	l.RecordPod("default/p",
-		StateOf(&workload.Pod{Status: workload.PodStatus{Node: "n1", Stop: workload.Move, Message: "it has filled the disk"}}),
+		StateOf(&workload.Pod{
+			Status: workload.PodStatus{Node: "n1", Stop: workload.Move, Message: "it has filled the disk"},
+		}),
 		&workload.Pod{Status: workload.PodStatus{Message: "0/3 nodes"}})
 	if len(l.ring) != 1 || l.ring[0].Reason != "Evicted" || l.ring[0].Message != "it has filled the disk" {
 		t.Errorf("%+v", l.ring)

@@ -46,7 +46,8 @@ type awaited struct {
 	deadline time.Time
 }
 
-// WaitConfirmed waits for those of this server's workers whom a change concerns, except for those that have been behind for too long.
+// WaitConfirmed waits for those of this server's workers whom a change concerns, except for those that have been behind
+// for too long.
 func (x *Index) WaitConfirmed(ctx context.Context, c Change) error {
 	if err := x.WaitRevision(ctx, c.Revision); err != nil {
 		return err
@@ -130,7 +131,8 @@ func (x *Index) Servers() (names []string) {
 	return names
 }
 
-// HasWorkers reports whether any worker's lease names the server, unless that has been gone for so long that they count as lagging.
+// HasWorkers reports whether any worker's lease names the server, unless that has been gone for so long that they count
+// as lagging.
 func (x *Index) HasWorkers(server string) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -139,7 +141,8 @@ func (x *Index) HasWorkers(server string) bool {
 
 func (x *Index) hasWorkersToAwait(server string) bool {
 	n := x.nodes[server]
-	return x.workersOf[server] != nil && n != nil && (n.Status.State == state.Up || n.Status.State == state.Starting || time.Since(n.since) < x.cfg.Patience)
+	return x.workersOf[server] != nil && n != nil &&
+		(n.Status.State == state.Up || n.Status.State == state.Starting || time.Since(n.since) < x.cfg.Patience)
 }
 
 // Lagging returns how many of this server's workers are too far behind to be waited for.

@@ -30,19 +30,22 @@ type Config struct {
 // ErrEnded means that an index follows the store no more. Another one takes its place.
 var ErrEnded = errors.New("cluster: the server has to load the workers' shares again")
 
-// Follow passes a new index to loaded, and keeps it up to date until ctx ends or it has fallen behind the store's history.
+// Follow passes a new index to loaded, and keeps it up to date until ctx ends or it has fallen behind the store's
+// history.
 func Follow(ctx context.Context, cfg Config, loaded func(*Index)) error {
 	x := newIndex(cfg)
 	defer close(x.ended)
 	defer x.reached.Close(ErrEnded)
 	written := map[string]uint64{} // the revision of each key's last put, or 0
-	for ev, err := range cfg.Store.Watch(ctx, raftstore.Range{Prefix: workload.Prefix, KeysOnly: true}, raftstore.ProgressOn(x.progress)) {
+	for ev, err := range cfg.Store.Watch(ctx, raftstore.Range{Prefix: workload.Prefix, KeysOnly: true},
+		raftstore.ProgressOn(x.progress)) {
 		switch {
 		case err != nil:
 			return err
 		case ev.Op == clusterparts.Reset:
 			return ErrEnded
-		case strings.HasPrefix(ev.Key, schema.Placements), strings.HasPrefix(ev.Key, schema.Statuses): // many, and in no share
+		case strings.HasPrefix(ev.Key, schema.Placements), strings.HasPrefix(ev.Key, schema.Statuses):
+			// Many, and in no share.
 		case ev.Op == clusterparts.Put:
 			written[ev.Key] = ev.Value.Mod
 		case ev.Op == clusterparts.Delete:

@@ -1,4 +1,5 @@
-// Package feed works out each worker's share of the store on a server, and keeps it on the worker. DESIGN.md has the reasons.
+// Package feed works out each worker's share of the store on a server, and keeps it on the worker. DESIGN.md has the
+// reasons.
 package feed
 
 import (
@@ -79,12 +80,27 @@ type node struct {
 
 func newIndex(cfg Config) *Index {
 	return &Index{
-		cfg: cfg, progress: make(chan struct{}, 1), ended: make(chan struct{}),
-		pods: map[string]*pod{}, podsOn: sets[*pod]{}, identities: map[string]*identity{}, inhabitant: sets[*identity]{},
-		nodes: map[string]*node{}, servers: map[string]netip.AddrPort{}, serverOf: map[string]string{}, workersOf: sets[string]{},
-		rows: map[string]any{}, services: sets[string]{}, policies: sets[string]{}, storageOn: sets[string]{},
-		topics: map[topicID]*topic{}, stale: set[*topic]{}, subscriptions: map[string]*Subscription{},
-		touched: set[*Subscription]{}, wanting: set[*Subscription]{}, behindOnPolicy: set[*Subscription]{},
+		cfg:            cfg,
+		progress:       make(chan struct{}, 1),
+		ended:          make(chan struct{}),
+		pods:           map[string]*pod{},
+		podsOn:         sets[*pod]{},
+		identities:     map[string]*identity{},
+		inhabitant:     sets[*identity]{},
+		nodes:          map[string]*node{},
+		servers:        map[string]netip.AddrPort{},
+		serverOf:       map[string]string{},
+		workersOf:      sets[string]{},
+		rows:           map[string]any{},
+		services:       sets[string]{},
+		policies:       sets[string]{},
+		storageOn:      sets[string]{},
+		topics:         map[topicID]*topic{},
+		stale:          set[*topic]{},
+		subscriptions:  map[string]*Subscription{},
+		touched:        set[*Subscription]{},
+		wanting:        set[*Subscription]{},
+		behindOnPolicy: set[*Subscription]{},
 	}
 }
 

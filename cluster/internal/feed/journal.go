@@ -17,9 +17,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Journal keeps a share in a file: a line with a JournalHeader, the share as it once was, and the updates since. Each is written before
-// it is applied, so after a crash of the program the file knows of all that the node has done. After one of the machine it ends at an
-// earlier update. It is safe for concurrent use.
+// Journal keeps a share in a file: a line with a JournalHeader, the share as it once was, and the updates since. Each
+// is written before it is applied, so after a crash of the program the file knows of all that the node has done. After
+// one of the machine it ends at an earlier update. It is safe for concurrent use.
 type Journal struct {
 	// WasCutShort means that the file ended within an update, or was damaged from there on.
 	WasCutShort bool
@@ -57,7 +57,8 @@ func OpenJournal(path string, share *Share, keepSecrets bool) (*Journal, error) 
 	r := bufio.NewReader(f)
 	line, _ := r.ReadBytes('\n')
 	if err = json.Unmarshal(line, &j.header); j.header.Version > journalVersion {
-		return nil, fmt.Errorf("cluster: %s has format version %d, and this program reads %d: %w", path, j.header.Version, journalVersion, raftstore.ErrVersion)
+		return nil, fmt.Errorf("cluster: %s has format version %d, and this program reads %d: %w",
+			path, j.header.Version, journalVersion, raftstore.ErrVersion)
 	}
 	for err == nil {
 		if _, end := r.Peek(1); errors.Is(end, io.EOF) {

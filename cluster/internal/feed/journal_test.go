@@ -46,7 +46,10 @@ func TestAJournalStaysSmallAndRecoversFromItsDisk(t *testing.T) {
 	j := must(OpenJournal(path, s, false))
 	j.ChangeHeader(func(h *JournalHeader) { h.Cluster, h.Namespaces = "c", []string{"shop"} })
 	for i := range 100 {
-		j.Apply(Update{Revision: 1, Rows: []Row{{"/cluster/config/maps/a/m", bytes.Repeat([]byte{byte(i)}, 64<<10), 1}}})
+		j.Apply(Update{
+			Revision: 1,
+			Rows:     []Row{{"/cluster/config/maps/a/m", bytes.Repeat([]byte{byte(i)}, 64<<10), 1}},
+		})
 	}
 	if size := must(os.Stat(path)).Size(); size > 2<<20 {
 		t.Errorf("it has %d bytes", size)
@@ -66,7 +69,8 @@ func FuzzReadUpdate(f *testing.F) {
 		f.Add(u.Encode()[updateHeader:])
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
-		header := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(nil, uint32(len(body))), crc32.ChecksumIEEE(body))
+		header := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(nil, uint32(len(body))),
+			crc32.ChecksumIEEE(body))
 		u, _, err := ReadUpdate(bytes.NewReader(append(header, body...)))
 		if err != nil {
 			return

@@ -70,7 +70,9 @@ func (w *world) randomLabels() clusterparts.Labels {
 }
 
 func (w *world) randomSelector() *clusterparts.Selector {
-	return must(clusterparts.ParseSelector(pick(w, "app=x", "app=y", "app!=z", "", clusterparts.LabelNamespaceName+"=a")))
+	return must(
+		clusterparts.ParseSelector(pick(w, "app=x", "app=y", "app!=z", "", clusterparts.LabelNamespaceName+"=a")),
+	)
 }
 
 func (w *world) changePod() {
@@ -81,12 +83,15 @@ func (w *world) changePod() {
 	p.Namespace, p.Name, _ = strings.Cut(key, "/")
 	switch {
 	case p.Labels == nil || w.IntN(5) == 0:
-		p.Labels, p.Status.Node, p.Env = w.randomLabels(), pick(w, append(nodeNames, "")...), map[string]string{"PRIVATE": "yes"}
+		p.Labels = w.randomLabels()
+		p.Status.Node = pick(w, append(nodeNames, "")...)
+		p.Env = map[string]string{"PRIVATE": "yes"}
 		p.Ports = []clusterparts.PodPort{{Name: "http", Port: pick[uint16](w, 80, 81)}}
 	case w.IntN(4) == 0:
 		p.Labels = w.randomLabels()
 	case w.IntN(2) == 0:
-		p.Claims, p.Init = pick(w, nil, []string{pick(w, names...)}), []workload.Container{{EnvFrom: []workload.EnvSource{{Secret: pick(w, names...)}}}}
+		p.Claims = pick(w, nil, []string{pick(w, names...)})
+		p.Init = []workload.Container{{EnvFrom: []workload.EnvSource{{Secret: pick(w, names...)}}}}
 		p.Volumes = []workload.Volume{{Files: []workload.FileSource{{ConfigMap: pick(w, names...)}}}}
 	}
 	p.Status.Addrs, p.Status.Ready, p.Status.Restarts = nil, w.IntN(2) == 0, w.IntN(9)
@@ -102,25 +107,52 @@ func (w *world) changeRow() {
 	key := ns + "/" + name
 	switch w.IntN(20) {
 	case 0, 1:
-		w.putOrDelete(schema.Services+key, clusterparts.Service{Namespace: ns, Name: name, Selector: w.randomLabels(), Ports: []clusterparts.ServicePort{{Port: 80}}})
+		w.putOrDelete(schema.Services+key, clusterparts.Service{
+			Namespace: ns,
+			Name:      name,
+			Selector:  w.randomLabels(),
+			Ports:     []clusterparts.ServicePort{{Port: 80}},
+		})
 	case 2:
-		rule := netpolicy.Rule{Peers: []netpolicy.Peer{{Namespaces: pick(w, nil, w.randomSelector()), Pods: w.randomSelector()}}}
+		rule := netpolicy.Rule{
+			Peers: []netpolicy.Peer{{Namespaces: pick(w, nil, w.randomSelector()), Pods: w.randomSelector()}},
+		}
 		egress := pick(w, nil, nil, []netpolicy.Rule{rule}, []netpolicy.Rule{{Ports: []netpolicy.Port{{Name: "http"}}}})
-		w.putOrDelete(schema.Policies+ns+"/x", netpolicy.NetworkPolicy{Namespace: ns, Name: "x", PodSelector: w.randomSelector(), Ingress: []netpolicy.Rule{rule}, Egress: egress})
+		w.putOrDelete(schema.Policies+ns+"/x", netpolicy.NetworkPolicy{
+			Namespace:   ns,
+			Name:        "x",
+			PodSelector: w.randomSelector(),
+			Ingress:     []netpolicy.Rule{rule},
+			Egress:      egress,
+		})
 	case 3:
-		peers := []netpolicy.ClusterPeer{{Namespaces: w.randomSelector(), Pods: w.randomSelector()}, {Namespaces: w.randomSelector()}}
+		peers := []netpolicy.ClusterPeer{
+			{Namespaces: w.randomSelector(), Pods: w.randomSelector()},
+			{Namespaces: w.randomSelector()},
+		}
 		rules := []netpolicy.ClusterRule{{Action: pick(w, netpolicy.Accept, netpolicy.Deny), Peers: peers[:1]}}
-		w.putOrDelete(schema.ClusterPolicies+"x", netpolicy.ClusterPolicy{Name: "x", Tier: netpolicy.Admin, Subject: peers[1], Ingress: rules})
+		w.putOrDelete(schema.ClusterPolicies+"x", netpolicy.ClusterPolicy{
+			Name:    "x",
+			Tier:    netpolicy.Admin,
+			Subject: peers[1],
+			Ingress: rules,
+		})
 	case 4:
 		w.putOrDelete(schema.Namespaces+ns, clusterparts.Namespace{Name: ns, Labels: w.randomLabels()})
 	case 5:
-		w.putOrDelete(schema.Nodes+node, state.NodeInfo{Name: node, Labels: w.randomLabels(), Status: state.NodeStatus{Worker: true, Message: "PRIVATE"}})
+		w.putOrDelete(schema.Nodes+node, state.NodeInfo{
+			Name:   node,
+			Labels: w.randomLabels(),
+			Status: state.NodeStatus{Worker: true, Message: "PRIVATE"},
+		})
 	case 6:
 		w.putOrDelete(schema.ConfigMaps+key, w.randomLabels())
 	case 7:
 		must(w.tables.Secrets.Put(w.ctx, key, state.Secret{Data: map[string][]byte{"k": {byte(w.IntN(9))}}}))
 	case 8:
-		w.putOrDelete(schema.Claims+key, workload.Claim{Status: pick(w, workload.ClaimStatus{Node: node}, workload.ClaimStatus{Volume: name})})
+		w.putOrDelete(schema.Claims+key, workload.Claim{
+			Status: pick(w, workload.ClaimStatus{Node: node}, workload.ClaimStatus{Volume: name}),
+		})
 	case 9:
 		secrets := map[string]string{"node-stage": key, "provisioner": "a/x"}
 		w.putOrDelete(schema.Volumes+name, workload.PersistentVolume{Node: pick(w, "", node), Secrets: secrets})
@@ -143,7 +175,8 @@ func (w *world) putOrDelete(key string, row any) {
 func (w *world) startIndex(server string, pods *table.Cache[*workload.Pod]) (_ *Index, stop func()) {
 	ctx, stop := context.WithCancel(w.ctx)
 	loaded := make(chan *Index)
-	go Follow(ctx, Config{Server: server, Mode: w.mode, Store: w.store, Pods: pods, Secrets: w.tables.Secrets}, func(x *Index) { loaded <- x })
+	go Follow(ctx, Config{Server: server, Mode: w.mode, Store: w.store, Pods: pods, Secrets: w.tables.Secrets},
+		func(x *Index) { loaded <- x })
 	return <-loaded, stop
 }
 
@@ -176,13 +209,18 @@ func (w *world) receive(f *Feed) (u Update, ok bool) {
 	return must(u, err), true
 }
 
-// After any history of changes, moves, lost updates and restarts, a share is what a new server makes of the store. And that is all that
-// its node needs, and nothing private of others.
+// After any history of changes, moves, lost updates and restarts, a share is what a new server makes of the store. And
+// that is all that its node needs, and nothing private of others.
 func TestAShareEqualsWhatAServerComputes(t *testing.T) {
 	for seed := range scale.Seeds(t, scale.ForRace(60, 20)) {
 		dir := t.TempDir()
 		synctest.Test(t, func(t *testing.T) {
-			w := &world{T: t, Rand: rand.New(rand.NewPCG(seed, 0)), ctx: t.Context(), store: raftstoretest.New(t, 1).Any()}
+			w := &world{
+				T:     t,
+				Rand:  rand.New(rand.NewPCG(seed, 0)),
+				ctx:   t.Context(),
+				store: raftstoretest.New(t, 1).Any(),
+			}
 			w.mode = []state.NetworkMode{state.Namespaces, state.Loopback}[seed%2]
 			w.tables = state.NewTables(state.Config{Store: w.store, SecretKey: make([]byte, 32)})
 			pods := must(w.tables.Pods.OpenCache(w.ctx))
@@ -226,8 +264,10 @@ func (w *world) expectShare(n *testWorker, fresh *Index) {
 	for kv := range w.store.Range(w.ctx, raftstore.Range{}) {
 		has, err := n.share.Get(w.ctx, kv.Key)
 		table, _ := splitKey(kv.Key)
-		isPrivate := table == schema.Configuration || table == schema.Claims || table == schema.Volumes || bytes.Contains(has.Value, []byte("PRIVATE"))
-		if own[kv.Key] && (has.Mod != kv.Mod || string(has.Value) == lockedSecret) || !own[kv.Key] && err == nil && isPrivate {
+		isPrivate := table == schema.Configuration || table == schema.Claims || table == schema.Volumes ||
+			bytes.Contains(has.Value, []byte("PRIVATE"))
+		if own[kv.Key] && (has.Mod != kv.Mod || string(has.Value) == lockedSecret) ||
+			!own[kv.Key] && err == nil && isPrivate {
 			w.Errorf("%s has %q of %s; it is its own: %v", n.name, has.Value, kv.Key, own[kv.Key])
 		}
 	}
@@ -288,7 +328,8 @@ func (w *world) expectEndpoints(n *testWorker) {
 			w.Errorf("%s, with the scope %v, has %s: %v", n.name, scope, key, err)
 		}
 		for key, p := range all {
-			isEndpoint := isInScope && p.Namespace == s.Namespace && maps.Equal(p.Labels, s.Selector) && p.Status.Addrs != nil && !p.Finished()
+			isEndpoint := isInScope && p.Namespace == s.Namespace && maps.Equal(p.Labels, s.Selector) &&
+				p.Status.Addrs != nil && !p.Finished()
 			if isEndpoint && !reflect.DeepEqual(held[key].ForNetwork(), p.ForNetwork()) {
 				w.Errorf("%s has %+v, want %+v", n.name, held[key].ForNetwork(), p.ForNetwork())
 			}
@@ -299,7 +340,10 @@ func (w *world) expectEndpoints(n *testWorker) {
 func (w *world) loadPolicies(from rowSource) *netpolicy.Policies {
 	t := must(netpolicy.NewTracker(netpolicy.TrackerConfig{}))
 	for _, name := range namespaces {
-		must(0, t.SetNamespace(clusterparts.Namespace{Name: name, Labels: readAll[clusterparts.Namespace](w, from, schema.Namespaces)[schema.Namespaces+name].Labels}))
+		must(0, t.SetNamespace(clusterparts.Namespace{
+			Name:   name,
+			Labels: readAll[clusterparts.Namespace](w, from, schema.Namespaces)[schema.Namespaces+name].Labels,
+		}))
 	}
 	for _, p := range readAll[workload.Pod](w, from, schema.Pods) {
 		must(0, t.SetPod(p.ForNetwork()))
@@ -314,15 +358,22 @@ func (w *world) loadPolicies(from rowSource) *netpolicy.Policies {
 	return t.Policies()
 }
 
-// expectVerdicts has package netpolicy decide with the share and with the whole store, for the ends that the worker guards.
+// expectVerdicts has package netpolicy decide with the share and with the whole store, for the ends that the worker
+// guards.
 func (w *world) expectVerdicts(n *testWorker) {
-	whole, part, pods := w.loadPolicies(w.store), w.loadPolicies(n.share), readAll[workload.Pod](w, w.store, schema.Pods)
+	whole := w.loadPolicies(w.store)
+	part := w.loadPolicies(n.share)
+	pods := readAll[workload.Pod](w, w.store, schema.Pods)
 	maps.DeleteFunc(pods, func(_ string, p workload.Pod) bool { return p.Status.Addrs == nil || p.Finished() })
 	for _, from := range pods {
 		for _, to := range pods {
-			flow := netpolicy.Flow{Src: netip.AddrPortFrom(from.Status.Addrs[0], 0), Dst: netip.AddrPortFrom(to.Status.Addrs[0], 80)}
+			flow := netpolicy.Flow{
+				Src: netip.AddrPortFrom(from.Status.Addrs[0], 0),
+				Dst: netip.AddrPortFrom(to.Status.Addrs[0], 80),
+			}
 			want, got := whole.Allowed(flow), part.Allowed(flow)
-			if from.Status.Node == n.name && got.Egress.Why != want.Egress.Why || to.Status.Node == n.name && got.Ingress.Why != want.Ingress.Why ||
+			if from.Status.Node == n.name && got.Egress.Why != want.Egress.Why ||
+				to.Status.Node == n.name && got.Ingress.Why != want.Ingress.Why ||
 				w.mode == state.Loopback && got.Allow != want.Allow {
 				w.Errorf("%s decides for %s to %s: %v, want %v", n.name, from.Key(), to.Key(), got, want)
 			}

@@ -35,7 +35,8 @@ type podSpec struct {
 	hostNetwork bool
 }
 
-// identity stands for the pods that have the same namespace and labels. Selectors are matched against these, not against pods.
+// identity stands for the pods that have the same namespace and labels. Selectors are matched against these, not
+// against pods.
 type identity struct {
 	name, namespace string
 	labels          clusterparts.Labels
@@ -54,7 +55,15 @@ func readPod(p *workload.Pod) any {
 		spec.hostname = p.Hostname
 	}
 	listNamedRows(p, func(key string) { spec.names = append(spec.names, key) })
-	return &pod{podSpec: spec, node: s.Node, finished: p.Finished(), ready: s.Ready, stop: s.Stop, addrs: s.Addrs, nodePorts: s.Ports}
+	return &pod{
+		podSpec:   spec,
+		node:      s.Node,
+		finished:  p.Finished(),
+		ready:     s.Ready,
+		stop:      s.Stop,
+		addrs:     s.Addrs,
+		nodePorts: s.Ports,
+	}
 }
 
 // listNamedRows visits the store keys of what a pod needs to run.
@@ -106,9 +115,21 @@ func (p *pod) isOnNetwork() bool { return len(p.addrs) > 0 && !p.finished }
 func (p *pod) cutDown() []byte {
 	if p.encoded == nil {
 		encoded, _ := json.Marshal(&workload.Pod{ // plain fields
-			Namespace: p.identity.namespace, Name: path.Base(p.key), Labels: p.labels, Ports: p.ports, Service: p.service, HostNetwork: p.hostNetwork,
-			Hostname: p.hostname, HostnameInDNS: p.hostname != "",
-			Status: workload.PodStatus{Node: p.node, Addrs: p.addrs, Ports: p.nodePorts, Ready: p.ready, Stop: p.stop},
+			Namespace:     p.identity.namespace,
+			Name:          path.Base(p.key),
+			Labels:        p.labels,
+			Ports:         p.ports,
+			Service:       p.service,
+			HostNetwork:   p.hostNetwork,
+			Hostname:      p.hostname,
+			HostnameInDNS: p.hostname != "",
+			Status: workload.PodStatus{
+				Node:  p.node,
+				Addrs: p.addrs,
+				Ports: p.nodePorts,
+				Ready: p.ready,
+				Stop:  p.stop,
+			},
 		})
 		p.encoded = &encoded
 	}
@@ -118,9 +139,11 @@ func (p *pod) cutDown() []byte {
 // setPod takes nil for a pod that is gone, or has no node.
 func (x *Index) setPod(key string, now *pod) {
 	p := x.pods[key]
-	if p != nil && now != nil && p.node == now.node && p.finished == now.finished && p.equalsSpec(now.podSpec) { // most changes
+	if p != nil && now != nil && p.node == now.node && p.finished == now.finished && p.equalsSpec(now.podSpec) {
+		// Most changes.
 		x.touchHolders(topicID{ownRows, p.node}, key)
-		if p.ready != now.ready || p.stop != now.stop || !slices.Equal(p.addrs, now.addrs) || !slices.Equal(p.nodePorts, now.nodePorts) {
+		if p.ready != now.ready || p.stop != now.stop || !slices.Equal(p.addrs, now.addrs) ||
+			!slices.Equal(p.nodePorts, now.nodePorts) {
 			p.ready, p.stop, p.addrs, p.nodePorts, p.encoded = now.ready, now.stop, now.addrs, now.nodePorts, nil
 			x.touchHolders(topicID{membersOf, p.identity.name}, key)
 		}

@@ -10,7 +10,14 @@ import (
 func TestAnotherNodesPodKeepsItsNameInDNS(t *testing.T) {
 	x := &Index{identities: map[string]*identity{"default": {namespace: "default"}}}
 	for _, inDNS := range []bool{false, true} {
-		whole := workload.Pod{Namespace: "default", Name: "p", Service: "db", Hostname: "first", HostnameInDNS: inDNS, Status: workload.PodStatus{Node: "n"}}
+		whole := workload.Pod{
+			Namespace:     "default",
+			Name:          "p",
+			Service:       "db",
+			Hostname:      "first",
+			HostnameInDNS: inDNS,
+			Status:        workload.PodStatus{Node: "n"},
+		}
 		p := readPod(&whole).(*pod)
 		p.key, p.podSpec = whole.Key(), x.internSpec("default", p.podSpec)
 		var sent workload.Pod

@@ -105,9 +105,11 @@ type Servers struct {
 }
 
 func (x *Index) encodeServers() []byte {
-	data, _ := json.Marshal(Servers{slices.SortedFunc(maps.Values(x.servers), netip.AddrPort.Compare), x.authority}) // plain fields
+	// Plain fields.
+	data, _ := json.Marshal(Servers{slices.SortedFunc(maps.Values(x.servers), netip.AddrPort.Compare), x.authority})
 	return data
 }
 
-// lockedSecret stands for a Secret that exists and cannot be read. A pod must not take that for a missing one, which may be optional.
+// lockedSecret stands for a Secret that exists and cannot be read. A pod must not take that for a missing one, which
+// may be optional.
 const lockedSecret = "{}"

@@ -55,7 +55,8 @@ func readClusterPolicy(in *netpolicy.ClusterPolicy) any {
 	return p
 }
 
-// addOwnersOfPorts is for a rule whose destinations are addresses. A port's name then means what any pod at one of them says.
+// addOwnersOfPorts is for a rule whose destinations are addresses. A port's name then means what any pod at one of them
+// says.
 func (p *policy) addOwnersOfPorts(ports []netpolicy.Port) {
 	if slices.ContainsFunc(ports, func(port netpolicy.Port) bool { return port.Name != "" }) {
 		all, _ := clusterparts.NewSelector(nil) // nothing is invalid
@@ -78,8 +79,8 @@ func (x *Index) selectsIdentity(s selector, id *identity) bool {
 	return (s.pods == nil || s.pods.Matches(id.labels)) && x.selectsNamespace(s, id.namespace)
 }
 
-// namesIdentity reports whether a policy makes nodes other than their own need the pods. In the loopback network the node that
-// connects checks both ends.
+// namesIdentity reports whether a policy makes nodes other than their own need the pods. In the loopback network the
+// node that connects checks both ends.
 func (x *Index) namesIdentity(p *policy, id *identity) bool {
 	return x.cfg.Mode == state.Loopback && x.selectsIdentity(p.subject, id) ||
 		slices.ContainsFunc(p.peers, func(s selector) bool { return x.selectsIdentity(s, id) })

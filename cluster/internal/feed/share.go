@@ -17,10 +17,12 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Share is a worker's copy of the rows that concern it. It reads as a store does, and ignores the options for that. The zero value is
-// not synced, which is not the same as empty: reads wait for the first update. It is safe for concurrent use, with one caller of Apply.
+// Share is a worker's copy of the rows that concern it. It reads as a store does, and ignores the options for that. The
+// zero value is not synced, which is not the same as empty: reads wait for the first update. It is safe for concurrent
+// use, with one caller of Apply.
 type Share struct {
-	changes watch.Set[raftstore.KV] // its revisions count the updates, since two of those may have the same revision of the store
+	// Its revisions count the updates, since two of those may have the same revision of the store.
+	changes watch.Set[raftstore.KV]
 	reached watch.Revision
 	updates uint64
 
@@ -120,7 +122,9 @@ func (s *Share) Get(ctx context.Context, key string, _ ...raftstore.ReadOption) 
 }
 
 // Range is that of table.Store.
-func (s *Share) Range(ctx context.Context, r raftstore.Range, _ ...raftstore.ReadOption) iter.Seq2[raftstore.KV, error] {
+func (s *Share) Range(
+	ctx context.Context, r raftstore.Range, _ ...raftstore.ReadOption,
+) iter.Seq2[raftstore.KV, error] {
 	return func(yield func(raftstore.KV, error) bool) {
 		if err := s.reached.Wait(ctx, 0); err != nil {
 			yield(raftstore.KV{}, err)
@@ -159,7 +163,9 @@ func copyValue(r raftstore.Range, kv raftstore.KV) raftstore.KV {
 }
 
 // Watch is that of table.Store. It reports progress after each update.
-func (s *Share) Watch(ctx context.Context, r raftstore.Range, _ ...raftstore.WatchOption) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
+func (s *Share) Watch(
+	ctx context.Context, r raftstore.Range, _ ...raftstore.WatchOption,
+) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
 	return func(yield func(clusterparts.Event[raftstore.KV], error) bool) {
 		var rev uint64
 		for ev, err := range s.changes.Watch(ctx) {

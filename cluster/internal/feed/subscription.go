@@ -26,8 +26,8 @@ const (
 	MaxNamespaces = 1024
 )
 
-// Subscription is a worker as its server's index knows it. It outlives the worker's connection for as long as the worker's lease
-// names this server, since changes still concern a worker that does not hear of them.
+// Subscription is a worker as its server's index knows it. It outlives the worker's connection for as long as the
+// worker's lease names this server, since changes still concern a worker that does not hear of them.
 type Subscription struct {
 	index   *Index
 	worker  string
@@ -43,7 +43,8 @@ type Subscription struct {
 	behindSince time.Time // when it last made progress; zero unless it has something to confirm
 }
 
-// Feed is the updates of a subscription for one connection. It is safe for concurrent use, with one caller of Next at a time.
+// Feed is the updates of a subscription for one connection. It is safe for concurrent use, with one caller of Next at a
+// time.
 type Feed struct {
 	*Subscription
 	known *Digest // nil after the first update

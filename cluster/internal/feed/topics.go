@@ -8,7 +8,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 )
 
-// topic is a set of rows that workers hold as a whole. It may need other topics, and exists only while somebody holds it.
+// topic is a set of rows that workers hold as a whole. It may need other topics, and exists only while somebody holds
+// it.
 type topic struct {
 	topicID
 	needs   set[*topic]
@@ -38,7 +39,8 @@ const (
 	allPolicies
 )
 
-// listNeeds and listKeys say what is in a share. Whatever changes their results has to mark the topic stale, or touch its holders.
+// listNeeds and listKeys say what is in a share. Whatever changes their results has to mark the topic stale, or touch
+// its holders.
 func (x *Index) listNeeds(id topicID, need func(topicKind, string)) {
 	switch id.kind {
 	case oneRow:
@@ -165,7 +167,8 @@ func (x *Index) findRow(s *Subscription, key string) (isStored bool, cutDown []b
 		return false, p.cutDown()
 	case x.isHeld(s, topicID{oneRow, key}):
 		return true, nil
-	case table == schema.Nodes && x.nodes[name] != nil && (x.isHeld(s, topicID{kind: allNodes}) || x.isHeld(s, topicID{oneNode, name})):
+	case table == schema.Nodes && x.nodes[name] != nil &&
+		(x.isHeld(s, topicID{kind: allNodes}) || x.isHeld(s, topicID{oneNode, name})):
 		return false, x.nodes[name].encoded
 	}
 	return false, nil
@@ -245,7 +248,8 @@ func (x *Index) refreshStaleTopics() {
 	for t := range x.stale {
 		before := t.needs
 		t.needs = x.findNeeds(t)
-		t.forHolders(t.needs, before, x.holdTopic) // first, so that what is needed for another reason now is not sent again
+		// First, so that what is needed for another reason now is not sent again.
+		t.forHolders(t.needs, before, x.holdTopic)
 		t.forHolders(before, t.needs, x.releaseTopic)
 	}
 	x.stale = set[*topic]{} // a map that was once large stays slow to walk

@@ -15,7 +15,8 @@ import (
 type Row struct {
 	Key   string
 	Value []byte // empty: the row is not in the share
-	// Mod is the revision of its last write. It is 0 for a row that is cut down, which must not change with what was cut away.
+	// Mod is the revision of its last write. It is 0 for a row that is cut down, which must not change with what was
+	// cut away.
 	Mod uint64
 }
 
@@ -27,7 +28,8 @@ type Update struct {
 	Rows     []Row
 }
 
-// Digest has a hash for each bucket of a share's keys. By it any server finds what a worker has missed, without a history.
+// Digest has a hash for each bucket of a share's keys. By it any server finds what a worker has missed, without a
+// history.
 type Digest [64]uint64
 
 func bucketOf(key string) int { return int(crc32.ChecksumIEEE([]byte(key)) % 64) }
@@ -79,7 +81,8 @@ func (u *Update) Encode() []byte {
 
 var errDamaged = errors.New("cluster: an update of a worker's share is damaged")
 
-// ReadUpdate undoes Encode, and returns how many bytes it has read. It allocates for what it has read, not for what a length claims.
+// ReadUpdate undoes Encode, and returns how many bytes it has read. It allocates for what it has read, not for what a
+// length claims.
 func ReadUpdate(r io.Reader) (u Update, size int, err error) {
 	var header [updateHeader]byte
 	if _, err := io.ReadFull(r, header[:]); err != nil {
@@ -96,7 +99,8 @@ func ReadUpdate(r io.Reader) (u Update, size int, err error) {
 		isWhole = isWhole && err == nil
 		return n
 	}
-	field := func() []byte { return body.Next(int(min(number(), math.MaxInt32))) } // if it is cut short, so is the number that follows
+	// If it is cut short, so is the number that follows.
+	field := func() []byte { return body.Next(int(min(number(), math.MaxInt32))) }
 	for u.Revision, u.Replaced = number(), number(); isWhole && body.Len() > 0; {
 		u.Rows = append(u.Rows, Row{string(field()), bytes.Clone(field()), number()})
 	}

@@ -1,4 +1,5 @@
-// Package heartbeat keeps a node's row and lease. A session is the life of one lease. While it lasts, nobody evicts the node's pods.
+// Package heartbeat keeps a node's row and lease. A session is the life of one lease. While it lasts, nobody evicts the
+// node's pods.
 package heartbeat
 
 import (
@@ -37,8 +38,8 @@ type Config struct {
 	Timings  timing.Timings
 	Renewals int // how many there are in the life of a lease
 
-	// Attributes returns what the node says of itself. It is asked again when AttributesChanged or Members, which may be nil,
-	// reports a change.
+	// Attributes returns what the node says of itself. It is asked again when AttributesChanged or Members, which may
+	// be nil, reports a change.
 	Attributes        func() state.NodeAttributes
 	AttributesChanged <-chan struct{}
 	Members           *membership.Members
@@ -47,7 +48,8 @@ type Config struct {
 	BeforeJoin func(context.Context) error
 	// WaitLocally waits until the node's data planes and its agent have reached a revision.
 	WaitLocally func(ctx context.Context, rev uint64) error
-	// CaughtUp is called in each session when they have, before the node is called Up, and Ready once they know that it is.
+	// CaughtUp is called in each session when they have, before the node is called Up, and Ready once they know that it
+	// is.
 	CaughtUp func(Session)
 	Ready    func()
 	// LeaseChanged is called when LeaseEnd has become zero, or has ceased to be.
@@ -167,8 +169,11 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 		}
 	}
 	began := time.Now()
-	s, err := h.cfg.Registry.Register(ctx, Registration{h.cfg.Addr, h.cfg.RunsPods, h.cfg.VXLAN, h.cfg.Attributes(), h.Session() != 0})
-	if _, contradicts := errors.AsType[*clusterparts.FieldError](err); contradicts || errors.Is(err, raftstore.ErrVersion) || errors.Is(err, raftstore.ErrRemoved) {
+	s, err := h.cfg.Registry.Register(ctx, Registration{
+		h.cfg.Addr, h.cfg.RunsPods, h.cfg.VXLAN, h.cfg.Attributes(), h.Session() != 0,
+	})
+	_, contradicts := errors.AsType[*clusterparts.FieldError](err)
+	if contradicts || errors.Is(err, raftstore.ErrVersion) || errors.Is(err, raftstore.ErrRemoved) {
 		h.cfg.Fatal(err)
 	}
 	if err != nil {
@@ -246,9 +251,11 @@ func (h *Heartbeat) ObserveRow(s state.NodeStatus) {
 	}
 }
 
-// AnnounceAbsence ends the sessions, and moves the node to a long lease, of which Timings.Restart is left when the node closes.
+// AnnounceAbsence ends the sessions, and moves the node to a long lease, of which Timings.Restart is left when the node
+// closes.
 func (h *Heartbeat) AnnounceAbsence(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*h.cfg.Timings.Lease) // the last nodes of a cluster to stop have no majority
+	// The last nodes of a cluster to stop have no majority.
+	ctx, cancel := context.WithTimeout(ctx, 2*h.cfg.Timings.Lease)
 	defer cancel()
 	h.stop()
 	<-h.stopped

@@ -26,7 +26,8 @@ type Registry interface {
 	Renew(ctx context.Context, lease raftstore.LeaseID, validUntil time.Time) (time.Duration, error)
 	SetUp(ctx context.Context, session uint64) (raftstore.Revision, error)
 	SetAttributes(ctx context.Context, session uint64, a func() state.NodeAttributes) error
-	// SetAway moves the node to a long lease, of which Timings.Restart is left when it closes. That is zero if it was Away before.
+	// SetAway moves the node to a long lease, of which Timings.Restart is left when it closes. That is zero if it was
+	// Away before.
 	SetAway(ctx context.Context, session uint64) (raftstore.LeaseInfo, error)
 	// Remove deletes the row of a node that is Away.
 	Remove(ctx context.Context, session uint64) error
@@ -49,7 +50,8 @@ type Session struct {
 	Revision raftstore.Revision  `json:"revision"`
 }
 
-// Row is the Registry of one node in a server's store. Set the fields before the first call. It is safe for concurrent use.
+// Row is the Registry of one node in a server's store. Set the fields before the first call. It is safe for concurrent
+// use.
 type Row struct {
 	Store      *raftstore.Store
 	Nodes      *table.Table[state.NodeInfo]
@@ -119,17 +121,31 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 	if node.Rejoins && old.ID != id {
 		return old, errRowRemoved
 	}
-	isSameNode := old.ID == id || old.Worker && old.ID == r.WasWorker           // both are "" after a demotion
-	restored := old.Cluster != "" && old.Cluster != store.Cluster               // whoever wrote the row cannot be in this cluster
+	isSameNode := old.ID == id || old.Worker && old.ID == r.WasWorker // both are "" after a demotion
+	// Whoever wrote the row cannot be in this cluster.
+	restored := old.Cluster != "" && old.Cluster != store.Cluster
 	if old.State != "" && old.State != state.Lost && !isSameNode && !restored { // both would run the same pods
-		return old, fmt.Errorf("%w: %s is %s at %v with another directory, and is replaced once it is Lost", errNameTaken, name, old.State, old.Addr)
+		return old, fmt.Errorf("%w: %s is %s at %v with another directory, and is replaced once it is Lost",
+			errNameTaken, name, old.State, old.Addr)
 	}
 	s := state.NodeStatus{
-		State: state.Starting, Since: time.Now().UTC(), ID: id, Session: old.Session + 1, Failover: r.Timings.Failover, Addr: node.Addr,
-		Cluster: store.Cluster, RunsPods: node.RunsPods, Prefixes: old.Prefixes, Joined: cmp.Or(old.Joined, time.Now().UTC().Truncate(time.Second)),
-		SecretKey: r.SecretKey, Credential: r.Credential, VXLAN: node.VXLAN, Worker: r.Server != "",
+		State:      state.Starting,
+		Since:      time.Now().UTC(),
+		ID:         id,
+		Session:    old.Session + 1,
+		Failover:   r.Timings.Failover,
+		Addr:       node.Addr,
+		Cluster:    store.Cluster,
+		RunsPods:   node.RunsPods,
+		Prefixes:   old.Prefixes,
+		Joined:     cmp.Or(old.Joined, time.Now().UTC().Truncate(time.Second)),
+		SecretKey:  r.SecretKey,
+		Credential: r.Credential,
+		VXLAN:      node.VXLAN,
+		Worker:     r.Server != "",
 	}
-	if s.RunsPods || s.VXLAN.Mode != "" || node.Attributes.Tunnel != "" { // the answers of pods come through a tunnel only to an address among theirs
+	if s.RunsPods || s.VXLAN.Mode != "" || node.Attributes.Tunnel != "" {
+		// The answers of pods come through a tunnel only to an address among theirs.
 		s.Prefixes, err = ipam.AllocatePrefixes(tx, r.Pods, r.Settings.NodeBits, name, old.Prefixes)
 		if err != nil {
 			return s, err
@@ -141,7 +157,10 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 		tx.Delete(schema.Servers + name)
 	}
 	tx.Put(schema.Leases+name, []byte(r.Server), raftstore.OnLease(lease))
-	return s, rows.UpdateTx(tx, name, func(i *state.NodeInfo) error { i.Status = s; return putAttributes(i, node.Attributes) })
+	return s, rows.UpdateTx(tx, name, func(i *state.NodeInfo) error {
+		i.Status = s
+		return putAttributes(i, node.Attributes)
+	})
 }
 
 // admitTx returns the ID of the node's directory, unless the cluster refuses the node.
@@ -164,12 +183,17 @@ func putAttributes(i *state.NodeInfo, a state.NodeAttributes) error {
 	}
 	i.Taints, i.Status.Taints = schema.AddTaints(i.Taints, a.Taints), nil
 	if len(i.Taints) > maxWorkerTaints {
-		return &clusterparts.FieldError{Object: "cluster.Config", Path: "Taints", Reason: fmt.Sprintf("would give the worker's row more than %d", maxWorkerTaints)}
+		return &clusterparts.FieldError{
+			Object: "cluster.Config",
+			Path:   "Taints",
+			Reason: fmt.Sprintf("would give the worker's row more than %d", maxWorkerTaints),
+		}
 	}
 	return nil
 }
 
-// markReplaced overrides the eviction pause for the node that had the name, which would otherwise wait for ever for that node.
+// markReplaced overrides the eviction pause for the node that had the name, which would otherwise wait for ever for
+// that node.
 func (r *Row) markReplaced(ctx context.Context) error {
 	_, err := r.unguardedRows().Update(ctx, r.Node, func(i *state.NodeInfo) error {
 		i.Status.Replaced = i.Status.Replaced || i.Status.State == state.Down
@@ -187,7 +211,9 @@ func (r *Row) Renew(ctx context.Context, lease raftstore.LeaseID, validUntil tim
 }
 
 // changeRow changes the node's row, provided that the session still lasts.
-func (r *Row) changeRow(ctx context.Context, session uint64, change func(*state.NodeInfo) error) (raftstore.Revision, error) {
+func (r *Row) changeRow(
+	ctx context.Context, session uint64, change func(*state.NodeInfo) error,
+) (raftstore.Revision, error) {
 	return r.Store.Update(ctx, func(tx *raftstore.Tx) error { return r.changeRowTx(tx, session, change) })
 }
 
@@ -250,7 +276,8 @@ func (r *Row) SetAway(ctx context.Context, session uint64) (raftstore.LeaseInfo,
 // Remove is that of a Registry. A worker's key goes with its row, or it could come back without its taints.
 func (r *Row) Remove(ctx context.Context, session uint64) error {
 	_, err := r.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		if err := r.changeRowTx(tx, session, func(i *state.NodeInfo) error { i.Status.State = state.Lost; return nil }); err != nil {
+		err := r.changeRowTx(tx, session, func(i *state.NodeInfo) error { i.Status.State = state.Lost; return nil })
+		if err != nil {
 			return err
 		}
 		tx.Delete(schema.Leases + r.Node)

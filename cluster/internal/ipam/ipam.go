@@ -1,5 +1,5 @@
-// Package ipam allocates virtual IPs, node ports and the nodes' prefixes, in the transaction that stores their owner. Each has a key of
-// its own, so any node can allocate, nothing waits for a leader, and nothing can leak.
+// Package ipam allocates virtual IPs, node ports and the nodes' prefixes, in the transaction that stores their owner.
+// Each has a key of its own, so any node can allocate, nothing waits for a leader, and nothing can leak.
 package ipam
 
 import (
@@ -17,16 +17,18 @@ import (
 
 var nodePorts = [2]uint16{30000, 32767}
 
-// claimAddresses stores the claims that propose takes from a pool, which starts out without the claims of others. A proposal
-// that meets a stored claim is withdrawn, and the pool learns of that claim.
-func claimAddresses(tx *raftstore.Tx, pool *service.Pool, propose func() (claims []service.Claim, withdraw func(), err error)) error {
+// claimAddresses stores the claims that propose takes from a pool, which starts out without the claims of others. A
+// proposal that meets a stored claim is withdrawn, and the pool learns of that claim.
+func claimAddresses(
+	tx *raftstore.Tx, pool *service.Pool, propose func() (claims []service.Claim, withdraw func(), err error),
+) error {
 	learn := func(kv raftstore.KV) {
 		if c := new(service.Claim); json.Unmarshal(kv.Value, c) == nil {
 			_ = pool.SetClaim(*c) // it refuses those of other pools
 		}
 	}
-	// Reading all claims conflicts with every other allocation, so it is for a range that is nearly full: at 90 %, one allocation in
-	// 850 needs it.
+	// Reading all claims conflicts with every other allocation, so it is for a range that is nearly full: at 90 %, one
+	// allocation in 850 needs it.
 	const guesses = 64
 	for try := 0; try <= guesses; try++ {
 		if try == guesses {
@@ -60,7 +62,9 @@ func claimAddresses(tx *raftstore.Tx, pool *service.Pool, propose func() (claims
 }
 
 // AdmitService returns the Admit of the table of services, which takes their virtual IPs from the ranges.
-func AdmitService(ranges []netip.Prefix) func(*raftstore.Tx, string, *clusterparts.Service, *clusterparts.Service) error {
+func AdmitService(
+	ranges []netip.Prefix,
+) func(*raftstore.Tx, string, *clusterparts.Service, *clusterparts.Service) error {
 	return func(tx *raftstore.Tx, key string, old, s *clusterparts.Service) error {
 		var held, kept []service.Claim
 		if old != nil {
@@ -102,9 +106,11 @@ func allocateService(tx *raftstore.Tx, ranges []netip.Prefix, key string, old, s
 		if err != nil {
 			return nil, nil, err
 		}
-		endsBalancing := old != nil && a.Service.EffectiveType() != clusterparts.TypeLoadBalancer && slices.Equal(old.LoadBalancerIPs, wanted.LoadBalancerIPs)
+		endsBalancing := old != nil && a.Service.EffectiveType() != clusterparts.TypeLoadBalancer &&
+			slices.Equal(old.LoadBalancerIPs, wanted.LoadBalancerIPs)
 		*s = a.Service
-		if len(wanted.LoadBalancerIPs) > 0 && !endsBalancing { // without the addon loadbalancer nobody else would set them
+		if len(wanted.LoadBalancerIPs) > 0 && !endsBalancing {
+			// Without the addon loadbalancer nobody else would set them.
 			s.LoadBalancerIPs = wanted.LoadBalancerIPs
 		}
 		return a.Taken, a.Rollback, s.Validate()
@@ -112,13 +118,18 @@ func allocateService(tx *raftstore.Tx, ranges []netip.Prefix, key string, old, s
 }
 
 // AllocatePrefixes returns a node's prefix in each of the pod ranges. It keeps those that the node has.
-func AllocatePrefixes(tx *raftstore.Tx, ranges []netip.Prefix, nodeBits int, node string, held []netip.Prefix) (prefixes []netip.Prefix, err error) {
+func AllocatePrefixes(
+	tx *raftstore.Tx, ranges []netip.Prefix, nodeBits int, node string, held []netip.Prefix,
+) (prefixes []netip.Prefix, err error) {
 	for _, podRange := range ranges {
 		if i := slices.IndexFunc(held, podRange.Overlaps); i >= 0 {
 			prefixes = append(prefixes, held[i])
 			continue
 		}
-		pool, err := service.NewPool(service.PoolConfig{Prefixes: []netip.Prefix{podRange}, PrefixBits: podRange.Addr().BitLen() - nodeBits})
+		pool, err := service.NewPool(service.PoolConfig{
+			Prefixes:   []netip.Prefix{podRange},
+			PrefixBits: podRange.Addr().BitLen() - nodeBits,
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -133,7 +144,9 @@ func AllocatePrefixes(tx *raftstore.Tx, ranges []netip.Prefix, nodeBits int, nod
 		}
 		prefixes = append(prefixes, c.Prefix)
 	}
-	ReleasePrefixes(tx, slices.DeleteFunc(slices.Clone(held), func(p netip.Prefix) bool { return slices.Contains(prefixes, p) }))
+	ReleasePrefixes(tx, slices.DeleteFunc(slices.Clone(held), func(p netip.Prefix) bool {
+		return slices.Contains(prefixes, p)
+	}))
 	return prefixes, nil
 }
 

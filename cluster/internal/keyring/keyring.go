@@ -1,5 +1,6 @@
-// Package keyring encrypts Secrets. The store has the public half of each of the cluster's keys, so that any client can write a Secret.
-// It has the private half only encrypted, once for each node. What opens that is the node's own key, which is never in the store.
+// Package keyring encrypts Secrets. The store has the public half of each of the cluster's keys, so that any client can
+// write a Secret. It has the private half only encrypted, once for each node. What opens that is the node's own key,
+// which is never in the store.
 package keyring
 
 import (

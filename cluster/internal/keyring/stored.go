@@ -27,8 +27,8 @@ type nodeRow struct {
 	Status struct{ State, SecretKey string }
 }
 
-// NodesTx returns the public keys of the nodes that have a row, and notes their names in the ring. A client, whose key is zero, reads
-// only the rows, since its permissions may allow no more.
+// NodesTx returns the public keys of the nodes that have a row, and notes their names in the ring. A client, whose key
+// is zero, reads only the rows, since its permissions may allow no more.
 func (r *Ring) NodesTx(tx *raftstore.Tx, own PrivateKey) (keys []string) {
 	rows := tx.Range(raftstore.Range{Prefix: schema.Nodes})
 	r.Nodes = nil
@@ -49,7 +49,8 @@ func (r Ring) IsHeldTx(tx *raftstore.Tx) bool {
 	holds := func(name string) bool {
 		var row nodeRow
 		kv, _ := tx.Get(schema.Nodes + name)
-		return json.Unmarshal(kv.Value, &row) == nil && row.Status.State != "Lost" && r.Current().Copies[row.Status.SecretKey] != nil
+		return json.Unmarshal(kv.Value, &row) == nil && row.Status.State != "Lost" &&
+			r.Current().Copies[row.Status.SecretKey] != nil
 	}
 	if slices.ContainsFunc(r.Nodes, holds) {
 		return true

@@ -22,11 +22,11 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// awayController takes the dead pods of nodes that are Away out of their services. Such a node does not know whether its program
-// alone restarts or its machine goes too, and probes nothing.
+// awayController takes the dead pods of nodes that are Away out of their services. Such a node does not know whether
+// its program alone restarts or its machine goes too, and probes nothing.
 //
-// A policy may keep the leader from a pod, and a pod may have no TCP port. So silence counts against a pod only if it has answered
-// before, or if its machine does not even refuse a connection to the node's port.
+// A policy may keep the leader from a pod, and a pod may have no TCP port. So silence counts against a pod only if it
+// has answered before, or if its machine does not even refuse a connection to the node's port.
 type awayController struct {
 	cfg    *Config
 	view   *view.View
@@ -81,11 +81,15 @@ func (c *awayController) Run(ctx context.Context, env *workload.Env) error {
 }
 
 // findDeadPods probes the node's machine and its ready pods once.
-func (c *awayController) findDeadPods(ctx context.Context, a *absence, node state.NodeInfo, timeout time.Duration) (dead []*workload.Pod) {
+func (c *awayController) findDeadPods(
+	ctx context.Context, a *absence, node state.NodeInfo, timeout time.Duration,
+) (dead []*workload.Pod) {
 	rows := c.view.Pods.By(workload.ByNode, node.Name)
 	answers, machineLives := make([]bool, len(rows)), false
 	var wg sync.WaitGroup
-	c.probes.start(ctx, &wg, c.cfg.Network, node.Status.Addr, timeout, func(err error) { machineLives = !isSilence(err) })
+	c.probes.start(ctx, &wg, c.cfg.Network, node.Status.Addr, timeout, func(err error) {
+		machineLives = !isSilence(err)
+	})
 	for i, row := range rows {
 		if to, ok := firstTCPPort(row.Value); ok && row.Value.Status.Ready {
 			c.probes.start(ctx, &wg, c.cfg.PodNetwork, to, timeout, func(err error) { answers[i] = err == nil })
@@ -123,10 +127,12 @@ func firstTCPPort(p *workload.Pod) (_ netip.AddrPort, ok bool) {
 	return netip.AddrPort{}, false
 }
 
-// isSilence reports whether a connection has failed for want of any answer, and not by a refusal or a fault on this side.
+// isSilence reports whether a connection has failed for want of any answer, and not by a refusal or a fault on this
+// side.
 func isSilence(err error) bool {
 	netErr, _ := errors.AsType[net.Error](err)
-	return netErr != nil && netErr.Timeout() || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.EHOSTDOWN)
+	return netErr != nil && netErr.Timeout() || errors.Is(err, syscall.EHOSTUNREACH) ||
+		errors.Is(err, syscall.EHOSTDOWN)
 }
 
 // A whole cluster can be away at once, and the leader has other work then.
@@ -142,9 +148,16 @@ type prober struct {
 
 func newProber() *prober { return &prober{inFlight: make(chan struct{}, maxProbesInFlight)} }
 
-// start waits for its turn, and then connects in a goroutine of wg. The timeout begins only then, so that waiting is not taken for
-// silence. done is not called if ctx ends first.
-func (p *prober) start(ctx context.Context, wg *sync.WaitGroup, network clusterparts.Network, to netip.AddrPort, timeout time.Duration, done func(error)) {
+// start waits for its turn, and then connects in a goroutine of wg. The timeout begins only then, so that waiting is
+// not taken for silence. done is not called if ctx ends first.
+func (p *prober) start(
+	ctx context.Context,
+	wg *sync.WaitGroup,
+	network clusterparts.Network,
+	to netip.AddrPort,
+	timeout time.Duration,
+	done func(error),
+) {
 	select {
 	case p.inFlight <- struct{}{}:
 	case <-ctx.Done():

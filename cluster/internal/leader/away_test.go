@@ -53,7 +53,8 @@ func (d *countedDials) DialContext(ctx context.Context, _, addr string) (net.Con
 
 func TestProbesOfManyAbsentNodesAreBounded(t *testing.T) {
 	const nodes, podsPerNode = 20, 100
-	for _, delay := range []time.Duration{0, 2900 * time.Millisecond} { // the timeout is 3 s, and a probe's wait for its turn must not count
+	for _, delay := range []time.Duration{0, 2900 * time.Millisecond} {
+		// The timeout is 3 s, and a probe's wait for its turn must not count.
 		t.Run(fmt.Sprint("answers after ", delay), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				check := func(err error) {
@@ -67,19 +68,32 @@ func TestProbesOfManyAbsentNodesAreBounded(t *testing.T) {
 				defer network.Close()
 				host := network.Host("a")
 				store, err := raftstore.Open(raftstore.Config{
-					Name: "a", Dir: "data", FS: disk.New(), BootstrapExpect: 1, Network: host, Listen: host.Addr().String() + ":7000",
+					Name:            "a",
+					Dir:             "data",
+					FS:              disk.New(),
+					BootstrapExpect: 1,
+					Network:         host,
+					Listen:          host.Addr().String() + ":7000",
 				})
 				check(err)
 				defer store.Close()
 				tables := state.NewTables(state.Config{Store: store})
-				nodeRows, podRows := table.New[state.NodeInfo](store, schema.Nodes), table.New[workload.Pod](store, tables.Pods.Prefix())
+				nodeRows := table.New[state.NodeInfo](store, schema.Nodes)
+				podRows := table.New[workload.Pod](store, tables.Pods.Prefix())
 				for n := range nodes {
 					at := func(i int) netip.Addr { return netip.AddrFrom4([4]byte{127, 1, byte(n), byte(i)}) }
 					_, err := store.Update(t.Context(), func(tx *raftstore.Tx) error {
-						node := state.NodeInfo{Name: fmt.Sprint("n", n), Status: state.NodeStatus{State: state.Away, Addr: netip.AddrPortFrom(at(255), 7000)}}
+						node := state.NodeInfo{
+							Name:   fmt.Sprint("n", n),
+							Status: state.NodeStatus{State: state.Away, Addr: netip.AddrPortFrom(at(255), 7000)},
+						}
 						err := nodeRows.PutTx(tx, node.Name, node)
 						for i := range podsPerNode {
-							p := workload.Pod{Namespace: node.Name, Name: fmt.Sprint("p", i), Ports: []clusterparts.PodPort{{Port: 80}}}
+							p := workload.Pod{
+								Namespace: node.Name,
+								Name:      fmt.Sprint("p", i),
+								Ports:     []clusterparts.PodPort{{Port: 80}},
+							}
 							p.Status = workload.PodStatus{Node: node.Name, Ready: true, Addrs: []netip.Addr{at(i)}}
 							err = errors.Join(err, podRows.PutTx(tx, p.Key(), p))
 						}
@@ -92,11 +106,19 @@ func TestProbesOfManyAbsentNodesAreBounded(t *testing.T) {
 				defer v.Close()
 
 				dials := &countedDials{Network: host, delay: delay, bySecond: map[int64]int{}, byAddr: map[string]int{}}
-				c := &awayController{&Config{Timings: timing.For(30 * time.Second), Network: dials, PodNetwork: dials}, v, newProber()}
+				c := &awayController{
+					&Config{Timings: timing.For(30 * time.Second), Network: dials, PodNetwork: dials},
+					v,
+					newProber(),
+				}
 				ctx, cancel := context.WithTimeout(t.Context(), 6*time.Second+5*delay)
 				defer cancel()
-				_ = store.Lead(ctx, schema.Leader, nil, func(ctx context.Context, held *raftstore.Held) error { // the counts show whether it has led
-					return c.Run(ctx, &workload.Env{Config: workload.Config{Held: held}, Tables: workload.NewTables(store, nil)})
+				_ = store.Lead(ctx, schema.Leader, nil, func(ctx context.Context, held *raftstore.Held) error {
+					// The counts show whether it has led.
+					return c.Run(ctx, &workload.Env{
+						Config: workload.Config{Held: held},
+						Tables: workload.NewTables(store, nil),
+					})
 				})
 
 				busiest, fewest := 0, len(dials.byAddr)

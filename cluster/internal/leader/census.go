@@ -45,7 +45,12 @@ func (t tally) with(n countedNode, sign int) tally {
 }
 
 func newCensus() *census {
-	return &census{nodes: map[string]countedNode{}, zones: map[string]tally{}, outages: map[string]time.Time{}, disturbed: time.Now()}
+	return &census{
+		nodes:     map[string]countedNode{},
+		zones:     map[string]tally{},
+		outages:   map[string]time.Time{},
+		disturbed: time.Now(),
+	}
 }
 
 // follow takes the watch of a cache, which sends no Reset.
@@ -79,7 +84,8 @@ func (c *census) countNode(name string, i *state.NodeInfo) {
 	c.countInZone(n, 1)
 	c.noteOutage(old.zone)
 	c.noteOutage(n.zone)
-	stopped, restarted := n.state != old.state && (n.state == state.Away || n.state == state.Down), n.session > old.session
+	stopped := n.state != old.state && (n.state == state.Away || n.state == state.Down)
+	restarted := n.session > old.session
 	if !s.Worker && old.state != "" && (stopped || restarted) {
 		c.disturbed = time.Now()
 	}
@@ -106,8 +112,8 @@ func (c *census) noteDisturbance() {
 	c.disturbed = time.Now()
 }
 
-// noteReturn is for a worker that has a lease again. While those come, more may be in the queue, so a grace that has not ended yet lasts
-// for at least half its length more.
+// noteReturn is for a worker that has a lease again. While those come, more may be in the queue, so a grace that has
+// not ended yet lasts for at least half its length more.
 func (c *census) noteReturn(grace time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -125,9 +131,10 @@ func (c *census) lastDisturbance() time.Time {
 // maxZoneBrake bounds, in Failovers, how long a survivor can keep the pods of a dead zone from moving.
 const maxZoneBrake = 10
 
-// checkBrake returns why the pods of a node are not to be evicted, or "". If most nodes are gone at once, the fault is more likely in
-// the network around the store's voters, and the few nodes that are left could not take all pods anyway. The same goes, for a while,
-// for the workers in a zone of which most is gone. But to outlive a whole zone is what zones are for, so its pods move.
+// checkBrake returns why the pods of a node are not to be evicted, or "". If most nodes are gone at once, the fault is
+// more likely in the network around the store's voters, and the few nodes that are left could not take all pods anyway.
+// The same goes, for a while, for the workers in a zone of which most is gone. But to outlive a whole zone is what
+// zones are for, so its pods move.
 func (c *census) checkBrake(node string, failover time.Duration) string {
 	const format = "%d of the %d nodes that run pods%s are down at once; Drain or Forget those that are really gone"
 	c.mu.Lock()

@@ -1,6 +1,6 @@
-// Package leader has the election of the node that schedules and runs the controllers, and what that node does beside package
-// workload's controllers: it places pods (scheduler.go), and looks after nodes that are down or drained (nodecontroller.go)
-// or away (away.go).
+// Package leader has the election of the node that schedules and runs the controllers, and what that node does beside
+// package workload's controllers: it places pods (scheduler.go), and looks after nodes that are down or drained
+// (nodecontroller.go) or away (away.go).
 package leader
 
 import (
@@ -133,7 +133,10 @@ func (e *Election) Campaign(ctx context.Context, v *view.View) {
 		return
 	}
 	self, _ := json.Marshal(e.cfg.Self) // plain fields
-	controllers := append([]workload.Controller{&nodeController{e.cfg.Timings.Failover, v}, &awayController{&e.cfg, v, newProber()}}, e.cfg.Controllers...)
+	controllers := append([]workload.Controller{
+		&nodeController{e.cfg.Timings.Failover, v},
+		&awayController{&e.cfg, v, newProber()},
+	}, e.cfg.Controllers...)
 	if e.cfg.Scheduler != nil {
 		controllers = append(controllers, schedulerController{e, v})
 	}
@@ -141,9 +144,19 @@ func (e *Election) Campaign(ctx context.Context, v *view.View) {
 		return workload.Run(ctx, workload.Config{
 			ForkScheduler: e.forkScheduler,
 
-			Store: e.cfg.Store, Held: held, PodCache: v.Pods, Controllers: controllers, Logger: e.cfg.Logger, Services: e.cfg.Services, Usage: e.cfg.Usage,
-			Draining: clusterparts.Map(v.Nodes.Watch, func(i state.NodeInfo) (scheduler.Node, bool) { return scheduler.Node{Name: i.Name}, i.IsDraining() }),
-			Nodes:    clusterparts.Map(v.Nodes.Watch, func(i state.NodeInfo) (scheduler.Node, bool) { return i.ForScheduler(), i.Status.RunsPods }),
+			Store:       e.cfg.Store,
+			Held:        held,
+			PodCache:    v.Pods,
+			Controllers: controllers,
+			Logger:      e.cfg.Logger,
+			Services:    e.cfg.Services,
+			Usage:       e.cfg.Usage,
+			Draining: clusterparts.Map(v.Nodes.Watch, func(i state.NodeInfo) (scheduler.Node, bool) {
+				return scheduler.Node{Name: i.Name}, i.IsDraining()
+			}),
+			Nodes: clusterparts.Map(v.Nodes.Watch, func(i state.NodeInfo) (scheduler.Node, bool) {
+				return i.ForScheduler(), i.Status.RunsPods
+			}),
 		})
 	}
 	e.cfg.Repeat(ctx, "leader", func(ctx context.Context) error {

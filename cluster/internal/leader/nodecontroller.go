@@ -56,7 +56,11 @@ const maxGraces = 3
 
 func (c *nodeController) Run(ctx context.Context, env *workload.Env) error {
 	r := &nodeReconciler{
-		nodeController: c, env: env, rows: table.New[state.NodeInfo](env.Store, schema.Nodes), census: newCensus(), down: map[string]downtime{},
+		nodeController: c,
+		env:            env,
+		rows:           table.New[state.NodeInfo](env.Store, schema.Nodes),
+		census:         newCensus(),
+		down:           map[string]downtime{},
 	}
 	leases := table.New[struct{}](env.Store, schema.Leases)
 	leases.Codec.Decode = func([]byte, *struct{}) error { return nil }
@@ -66,7 +70,9 @@ func (c *nodeController) Run(ctx context.Context, env *workload.Env) error {
 			func(ctx context.Context, _ func(string)) error { return r.census.follow(ctx, c.view.Nodes.Watch) },
 			table.Mapped(leases.Watch, func(node string, _ struct{}) []string { return []string{node} }),
 			r.watchPods,
-			table.Mapped(c.view.Claims.Watch, func(_ string, c workload.Claim) []string { return nonEmpty(c.Status.Node) }),
+			table.Mapped(c.view.Claims.Watch, func(_ string, c workload.Claim) []string {
+				return nonEmpty(c.Status.Node)
+			}),
 		},
 	})
 }
@@ -152,12 +158,16 @@ func (r *nodeReconciler) reconcileNode(ctx context.Context, name string) (after 
 	return after, err
 }
 
-func (r *nodeReconciler) updateStatus(ctx context.Context, name string, change func(*state.NodeStatus), opts ...raftstore.WriteOption) error {
+func (r *nodeReconciler) updateStatus(
+	ctx context.Context, name string, change func(*state.NodeStatus), opts ...raftstore.WriteOption,
+) error {
 	_, err := r.rows.Update(ctx, name, func(i *state.NodeInfo) error { change(&i.Status); return nil }, opts...)
 	return err
 }
 
-func (r *nodeReconciler) watchLiveNode(ctx context.Context, row table.Row[state.NodeInfo], unchanged raftstore.WriteOption) (time.Duration, error) {
+func (r *nodeReconciler) watchLiveNode(
+	ctx context.Context, row table.Row[state.NodeInfo], unchanged raftstore.WriteOption,
+) (time.Duration, error) {
 	name, lease := row.Key, schema.Leases+row.Key
 	if _, err := r.env.Store.Get(ctx, lease, raftstore.Local()); errors.Is(err, raftstore.ErrNotFound) {
 		if !row.Value.Status.Worker {
@@ -165,7 +175,9 @@ func (r *nodeReconciler) watchLiveNode(ctx context.Context, row table.Row[state.
 		} else if left, err := r.graceOfWorker(ctx, row); left > 0 || err != nil {
 			return left, err
 		}
-		return 0, r.updateStatus(ctx, name, func(s *state.NodeStatus) { s.State, s.Since, s.Message = state.Down, time.Now().UTC(), "" },
+		return 0, r.updateStatus(ctx, name, func(s *state.NodeStatus) {
+			s.State, s.Since, s.Message = state.Down, time.Now().UTC(), ""
+		},
 			unchanged, raftstore.If(raftstore.Absent(lease)))
 	}
 	if err := r.endDowntime(ctx, row, unchanged); err != nil {
@@ -194,16 +206,19 @@ func (r *nodeReconciler) watchLiveNode(ctx context.Context, row table.Row[state.
 	return after, r.updateStatus(ctx, name, func(s *state.NodeStatus) { s.Message = message }, unchanged)
 }
 
-// graceOfWorker returns how much longer a worker may lack its lease. After a change among the servers, thousands may be queueing to
-// connect.
+// graceOfWorker returns how much longer a worker may lack its lease. After a change among the servers, thousands may be
+// queueing to connect.
 func (r *nodeReconciler) graceOfWorker(ctx context.Context, row table.Row[state.NodeInfo]) (time.Duration, error) {
 	err := r.awaitCensus(ctx, row)
 	d := r.noteDowntime(row, func(d *downtime) { d.missed = cmp.Or(d.missed, time.Now()) })
 	return min(r.failover-time.Since(r.census.lastDisturbance()), maxGraces*r.failover-time.Since(d.missed)), err
 }
 
-// endDowntime is for a node that has its lease. If it is another one with the same name, the pods that have waited are placed anew.
-func (r *nodeReconciler) endDowntime(ctx context.Context, row table.Row[state.NodeInfo], unchanged raftstore.WriteOption) (err error) {
+// endDowntime is for a node that has its lease. If it is another one with the same name, the pods that have waited are
+// placed anew.
+func (r *nodeReconciler) endDowntime(
+	ctx context.Context, row table.Row[state.NodeInfo], unchanged raftstore.WriteOption,
+) (err error) {
 	r.mu.Lock()
 	d, was := r.down[row.Key]
 	r.mu.Unlock()
@@ -213,7 +228,8 @@ func (r *nodeReconciler) endDowntime(ctx context.Context, row table.Row[state.No
 	if s := &row.Value.Status; was && s.ID != d.id && s.Cluster == d.cluster { // a restore changes both
 		err = r.eachPodOn(row.Key, func(p *workload.Pod) (err error) {
 			if p.StayOnNode && LeavesOnDrain(p) && p.Status.Placement < d.lastSeen {
-				_, err = r.env.Pods.Evict(ctx, p.Key(), "node "+row.Key+" was replaced", unchanged, raftstore.If(p.PlacementFence()))
+				_, err = r.env.Pods.Evict(ctx, p.Key(), "node "+row.Key+" was replaced", unchanged,
+					raftstore.If(p.PlacementFence()))
 			}
 			return err
 		})
@@ -229,8 +245,11 @@ func leavesLostNode(p *workload.Pod) bool { return LeavesOnDrain(p) && !p.StayOn
 // LeavesOnDrain reports whether a drain waits for the pod.
 func LeavesOnDrain(p *workload.Pod) bool { return p.Origin.Kind != workload.DaemonSet && !p.Finished() }
 
-// awaitLoss takes the pods of a node that is down out of their services, and calls the node lost when it has stayed down.
-func (r *nodeReconciler) awaitLoss(ctx context.Context, row table.Row[state.NodeInfo], unchanged raftstore.WriteOption) (time.Duration, error) {
+// awaitLoss takes the pods of a node that is down out of their services, and calls the node lost when it has stayed
+// down.
+func (r *nodeReconciler) awaitLoss(
+	ctx context.Context, row table.Row[state.NodeInfo], unchanged raftstore.WriteOption,
+) (time.Duration, error) {
 	name, s := row.Key, row.Value.Status
 	wait := timing.For(cmp.Or(s.Failover, r.failover)).Lost // its own, since its AtMostOne pods stop by that
 	brake := ""
@@ -244,7 +263,8 @@ func (r *nodeReconciler) awaitLoss(ctx context.Context, row table.Row[state.Node
 		if d.since.IsZero() || s.Braked { // once the brake opens, the last nodes get time to come back too
 			d.since = time.Now()
 		}
-		if brake != "" && s.Braked && time.Since(d.explained) < wait/2 { // or each node that goes down would rewrite the rows of all
+		if brake != "" && s.Braked && time.Since(d.explained) < wait/2 {
+			// Or each node that goes down would rewrite the rows of all.
 			brake = cmp.Or(s.Message, brake)
 		} else if brake != s.Message {
 			d.explained = time.Now()
@@ -255,7 +275,9 @@ func (r *nodeReconciler) awaitLoss(ctx context.Context, row table.Row[state.Node
 		if !p.Status.Ready {
 			return nil
 		}
-		_, err := r.env.Pods.Report(ctx, p, func(s *workload.PodStatus) { s.Ready, s.Message = false, "node "+name+" is down" }, unchanged)
+		_, err := r.env.Pods.Report(ctx, p, func(s *workload.PodStatus) {
+			s.Ready, s.Message = false, "node "+name+" is down"
+		}, unchanged)
 		return err
 	})
 	switch left := wait - time.Since(d.since); {
@@ -265,17 +287,22 @@ func (r *nodeReconciler) awaitLoss(ctx context.Context, row table.Row[state.Node
 		if brake != "" && !s.Braked {
 			r.env.Logger.Warn("no pods are evicted", "node", name, "reason", brake)
 		}
-		return 0, r.updateStatus(ctx, name, func(s *state.NodeStatus) { s.Braked, s.Message = brake != "", brake }, unchanged)
+		return 0, r.updateStatus(ctx, name, func(s *state.NodeStatus) { s.Braked, s.Message = brake != "", brake },
+			unchanged)
 	case brake != "":
 		return wait / 2, nil
 	case left > 0:
 		return left, nil
 	}
-	return 0, r.updateStatus(ctx, name, func(s *state.NodeStatus) { s.State, s.Replaced = state.Lost, false }, unchanged)
+	return 0, r.updateStatus(ctx, name, func(s *state.NodeStatus) { s.State, s.Replaced = state.Lost, false },
+		unchanged)
 }
 
-// releasePods ends the placements on a node that cannot end them itself. Those of DaemonSets stay, for they have nowhere else to go.
-func (r *nodeReconciler) releasePods(ctx context.Context, node, why string, leaves func(*workload.Pod) bool, unchanged raftstore.WriteOption) error {
+// releasePods ends the placements on a node that cannot end them itself. Those of DaemonSets stay, for they have
+// nowhere else to go.
+func (r *nodeReconciler) releasePods(
+	ctx context.Context, node, why string, leaves func(*workload.Pod) bool, unchanged raftstore.WriteOption,
+) error {
 	return r.eachPodOn(node, func(p *workload.Pod) (err error) {
 		if leaves(p) || p.Status.Stop != "" {
 			_, err = r.env.Pods.Release(ctx, p, "node "+node+" "+why, unchanged)
@@ -284,13 +311,15 @@ func (r *nodeReconciler) releasePods(ctx context.Context, node, why string, leav
 	})
 }
 
-// releaseClaims removes the deleted claims of a node that has been forgotten. It leaves a note, since the machine may come back
-// with their directories.
+// releaseClaims removes the deleted claims of a node that has been forgotten. It leaves a note, since the machine may
+// come back with their directories.
 func (r *nodeReconciler) releaseClaims(ctx context.Context, node string, unchanged raftstore.WriteOption) error {
 	noted := false
 	for _, row := range r.view.Claims.All() {
 		if row.Value.Status.Node == node && row.Value.Status.Deleting {
-			if _, err := r.env.Store.Put(ctx, schema.AbandonedKey(node, row.Key), []byte(r.env.Store.Stats().Cluster), unchanged); err != nil {
+			_, err := r.env.Store.Put(ctx, schema.AbandonedKey(node, row.Key), []byte(r.env.Store.Stats().Cluster),
+				unchanged)
+			if err != nil {
 				return err
 			}
 			if _, err := r.env.Claims.Release(ctx, row.Key, node, unchanged); err != nil {
@@ -305,7 +334,8 @@ func (r *nodeReconciler) releaseClaims(ctx context.Context, node string, unchang
 	return r.dropOldNotes(ctx)
 }
 
-// maxNotes bounds the notes for machines that never come back. A directory without its note is adopted, so nothing is lost.
+// maxNotes bounds the notes for machines that never come back. A directory without its note is adopted, so nothing is
+// lost.
 const maxNotes = 1000
 
 func (r *nodeReconciler) dropOldNotes(ctx context.Context) error {
@@ -318,7 +348,8 @@ func (r *nodeReconciler) dropOldNotes(ctx context.Context) error {
 	}
 	sorting.Func(notes, func(a, b raftstore.Cond) int { return cmp.Compare(a.Number, b.Number) })
 	for _, note := range notes[:max(0, len(notes)-maxNotes)] {
-		if _, err := r.env.Store.Delete(ctx, note.Key, raftstore.If(r.env.Held.Fence(), note)); err != nil && !errors.Is(err, raftstore.ErrConflict) {
+		_, err := r.env.Store.Delete(ctx, note.Key, raftstore.If(r.env.Held.Fence(), note))
+		if err != nil && !errors.Is(err, raftstore.ErrConflict) {
 			return err
 		}
 	}

@@ -62,10 +62,17 @@ func (p *pretended) wrote(_ raftstore.Revision, err error) {
 
 // join makes a worker of a name that begins with w.
 func (p *pretended) join(name, id, zone string) {
-	s := state.NodeStatus{State: state.Up, ID: id, Session: p.status(name).Session + 1, RunsPods: true, Worker: name[0] == 'w'}
+	s := state.NodeStatus{
+		State:    state.Up,
+		ID:       id,
+		Session:  p.status(name).Session + 1,
+		RunsPods: true,
+		Worker:   name[0] == 'w',
+	}
 	s.Labels, s.Resources = clusterparts.Labels{clusterparts.LabelZone: zone}, map[string]int64{"pods": 10}
 	p.wrote(p.store.Put(p.Context(), schema.Leases+name, nil))
-	p.wrote(table.New[state.NodeInfo](p.store, schema.Nodes).Put(p.Context(), name, state.NodeInfo{Name: name, Status: s}))
+	p.wrote(table.New[state.NodeInfo](p.store, schema.Nodes).Put(p.Context(), name,
+		state.NodeInfo{Name: name, Status: s}))
 }
 
 func (p *pretended) endLease(name string) { p.wrote(p.store.Delete(p.Context(), schema.Leases+name)) }
@@ -100,7 +107,8 @@ func TestPodStaysOnItsNodeUntilThatIsGivenUp(t *testing.T) {
 				}
 				p.join("b", "1", "")
 				p.endLease("a")
-				if s := p.podAfter(3*failover, "stays"); !hasStayed(s) || p.status("a").State != state.Lost || p.podAfter(0, "moves").Node != "b" {
+				s := p.podAfter(3*failover, "stays")
+				if !hasStayed(s) || p.status("a").State != state.Lost || p.podAfter(0, "moves").Node != "b" {
 					p.Fatalf("%+v on %+v", s, p.status("a"))
 				}
 				end(p)

@@ -38,11 +38,12 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 	e.setSchedulerState(cfg.State)
 	defer e.setSchedulerState(nil)
 	rev := env.Store.Revision()
-	if err := errors.Join(v.Nodes.WaitRevision(ctx, rev), v.Claims.WaitRevision(ctx, rev), v.Pods.WaitRevision(ctx, rev)); err != nil {
+	if err := errors.Join(v.Nodes.WaitRevision(ctx, rev), v.Claims.WaitRevision(ctx, rev),
+		v.Pods.WaitRevision(ctx, rev)); err != nil {
 		return err
 	}
-	// A node that is down is left out, or it would count as an empty domain that a topology spread waits to fill. Its pods are
-	// the node controller's business.
+	// A node that is down is left out, or it would count as an empty domain that a topology spread waits to fill. Its
+	// pods are the node controller's business.
 	cfg.LostAfter, cfg.ConfirmWithin = loop.Never, cmp.Or(cfg.ConfirmWithin, min(e.cfg.Timings.Lease, 10*time.Second))
 	nodes := fillInput(&cfg.Nodes, v.Nodes, func(i state.NodeInfo) (scheduler.Node, bool) {
 		return markIfClosed(i), i.Status.RunsPods && i.Status.State.HasLease()
@@ -85,8 +86,8 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 	return loop.Run(ctx, cfg)
 }
 
-// labelClosed is on the scheduler's copy of a node that takes no pods. Its taints do not keep away a pod that tolerates all, which
-// would wait on a node that is not Up, or be placed and evicted without end on one that is drained.
+// labelClosed is on the scheduler's copy of a node that takes no pods. Its taints do not keep away a pod that tolerates
+// all, which would wait on a node that is not Up, or be placed and evicted without end on one that is drained.
 const labelClosed = "clusterparts.github.io/closed"
 
 func markIfClosed(i state.NodeInfo) scheduler.Node {
@@ -111,12 +112,19 @@ func refuseClosedNodes(next func(*scheduler.Pod, *scheduler.Node) string) func(*
 	}
 }
 
-// ValidateScheduler finds at Open what the loop would refuse when the node comes to lead, by running it on nothing for no time.
+// ValidateScheduler finds at Open what the loop would refuse when the node comes to lead, by running it on nothing for
+// no time.
 func ValidateScheduler(cfg loop.Config) error {
 	ended, end := context.WithCancel(context.Background())
 	end()
 	cfg.Nodes, cfg.Pods = clusterparts.Of(scheduler.Node.Key), clusterparts.Of(scheduler.Pod.Key)
-	cfg.Namespaces, cfg.Budgets, cfg.Quotas, cfg.Gangs, cfg.Volumes, cfg.Claims, cfg.StorageClasses = nil, nil, nil, nil, nil, nil, nil
+	cfg.Namespaces = nil
+	cfg.Budgets = nil
+	cfg.Quotas = nil
+	cfg.Gangs = nil
+	cfg.Volumes = nil
+	cfg.Claims = nil
+	cfg.StorageClasses = nil
 	cfg.Provide, cfg.Bind = nil, func(context.Context, scheduler.Placement) error { return nil }
 	cfg.Evict = func(context.Context, scheduler.PodRef, string) error { return nil }
 	return loop.Run(ended, cfg)
@@ -140,20 +148,30 @@ func (c schedulerController) evictFromLiveNode(ctx context.Context, env *workloa
 	return err
 }
 
-// avoidUnfitNodes is a preference, since the pod may fit nowhere else and those nodes may have been repaired. The default spread would
-// draw the pod back to the gap that it has left.
+// avoidUnfitNodes is a preference, since the pod may fit nowhere else and those nodes may have been repaired. The
+// default spread would draw the pod back to the gap that it has left.
 func avoidUnfitNodes(p *workload.Pod) scheduler.Pod {
 	out := p.ForScheduler()
 	if len(p.Status.Unfit) == 0 || out.Node != "" {
 		return out
 	}
-	others := clusterparts.Requirement{Key: clusterparts.LabelHostname, Operator: clusterparts.OpNotIn, Values: p.Status.Unfit}
-	out.PreferNodes = []scheduler.PreferredNodes{{Weight: 100, Term: scheduler.NodeTerm{Labels: []clusterparts.Requirement{others}}}}
-	out.PreferPods, out.Spread = nil, slices.DeleteFunc(slices.Clone(out.Spread), func(s scheduler.Spread) bool { return s.Soft })
+	others := clusterparts.Requirement{
+		Key:      clusterparts.LabelHostname,
+		Operator: clusterparts.OpNotIn,
+		Values:   p.Status.Unfit,
+	}
+	out.PreferNodes = []scheduler.PreferredNodes{
+		{Weight: 100, Term: scheduler.NodeTerm{Labels: []clusterparts.Requirement{others}}},
+	}
+	out.PreferPods, out.Spread = nil, slices.DeleteFunc(slices.Clone(out.Spread), func(s scheduler.Spread) bool {
+		return s.Soft
+	})
 	return out
 }
 
-func (c schedulerController) describeDiagnosis(ctx context.Context, env *workload.Env, pod scheduler.PodRef, why scheduler.Diagnosis) string {
+func (c schedulerController) describeDiagnosis(
+	ctx context.Context, env *workload.Env, pod scheduler.PodRef, why scheduler.Diagnosis,
+) string {
 	if why.Nodes > 0 || c.election.cfg.Scheduler.Nodes != nil {
 		return cmp.Or(c.describeClaimFault(ctx, env, pod), why.String())
 	}
@@ -193,8 +211,8 @@ func (c schedulerController) describeClaimFault(ctx context.Context, env *worklo
 	return ""
 }
 
-// checkNewClaims refuses a new or adopted claim its first pod while a node has not joined since a restore. That one may have the
-// claim's data, and says so before it joins.
+// checkNewClaims refuses a new or adopted claim its first pod while a node has not joined since a restore. That one may
+// have the claim's data, and says so before it joins.
 func (c schedulerController) checkNewClaims(pod scheduler.PodRef, clusterID string) error {
 	row, ok := c.view.Pods.Get(pod.String())
 	if !ok {
@@ -202,12 +220,15 @@ func (c schedulerController) checkNewClaims(pod scheduler.PodRef, clusterID stri
 	}
 	for _, name := range row.Value.Claims {
 		key := row.Value.Namespace + "/" + name
-		if claim, _ := c.view.Claims.Get(key); claim.Value.Shared || claim.Value.Status.Volume != "" || claim.Value.Status.Node != "" && !claim.Value.Status.Adopted {
+		claim, _ := c.view.Claims.Get(key)
+		if claim.Value.Shared || claim.Value.Status.Volume != "" ||
+			claim.Value.Status.Node != "" && !claim.Value.Status.Adopted {
 			continue
 		}
 		for _, node := range c.view.Nodes.All() {
 			if s := node.Value.Status; s.RunsPods && s.Cluster != "" && s.Cluster != clusterID {
-				return fmt.Errorf("it waits for node %s, which may have data of the claim %s from before the restore: open that node, or Forget it", node.Key, key)
+				return fmt.Errorf("it waits for node %s, which may have data of the claim %s from before the restore: open that node, or Forget it",
+					node.Key, key)
 			}
 		}
 	}
@@ -229,7 +250,9 @@ func fillInput[T, U any](field *clusterparts.Watch[U], cache *table.Cache[T], co
 	return fillInputFrom(field, clusterparts.Map(cache.Watch, convert), cache.WaitRevision)
 }
 
-func fillInputFrom[U any](field *clusterparts.Watch[U], source clusterparts.Watch[U], awaitSource awaitInput) awaitInput {
+func fillInputFrom[U any](
+	field *clusterparts.Watch[U], source clusterparts.Watch[U], awaitSource awaitInput,
+) awaitInput {
 	if *field != nil {
 		return func(context.Context, raftstore.Revision) error { return nil }
 	}
@@ -251,9 +274,12 @@ func fillInputFrom[U any](field *clusterparts.Watch[U], source clusterparts.Watc
 	}
 }
 
-// watchPodsLast holds a pod without a node back until the scheduler has the other inputs of that pod's revision. Otherwise a pod that
-// is made after Cordon has returned could still be placed on that node, and one that is made with its claim be said to lack it.
-func watchPodsLast(pods clusterparts.Watch[*workload.Pod], nodes, storage awaitInput) clusterparts.Watch[*workload.Pod] {
+// watchPodsLast holds a pod without a node back until the scheduler has the other inputs of that pod's revision.
+// Otherwise a pod that is made after Cordon has returned could still be placed on that node, and one that is made with
+// its claim be said to lack it.
+func watchPodsLast(
+	pods clusterparts.Watch[*workload.Pod], nodes, storage awaitInput,
+) clusterparts.Watch[*workload.Pod] {
 	return func(ctx context.Context) iter.Seq2[clusterparts.Event[*workload.Pod], error] {
 		return func(yield func(clusterparts.Event[*workload.Pod], error) bool) {
 			for ev, err := range pods(ctx) {
@@ -270,8 +296,9 @@ func watchPodsLast(pods clusterparts.Watch[*workload.Pod], nodes, storage awaitI
 	}
 }
 
-// convertPods is clusterparts.Map for the watch of a cache, without the changes that mean nothing to the scheduler. Those are most:
-// all that it reads of a placed pod, except labels and added tolerations, changes only together with Stop.
+// convertPods is clusterparts.Map for the watch of a cache, without the changes that mean nothing to the scheduler.
+// Those are most: all that it reads of a placed pod, except labels and added tolerations, changes only together with
+// Stop.
 func convertPods(pods clusterparts.Watch[*workload.Pod]) clusterparts.Watch[scheduler.Pod] {
 	return func(ctx context.Context) iter.Seq2[clusterparts.Event[scheduler.Pod], error] {
 		return func(yield func(clusterparts.Event[scheduler.Pod], error) bool) {

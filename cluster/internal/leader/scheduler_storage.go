@@ -16,13 +16,14 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler/loop"
 )
 
-// fillStorage gives the scheduler what it needs to find a node. Pods.Bind has the last word, and chooses the volumes again in its
-// transaction, so there is nothing to provide.
+// fillStorage gives the scheduler what it needs to find a node. Pods.Bind has the last word, and chooses the volumes
+// again in its transaction, so there is nothing to provide.
 func fillStorage(cfg *loop.Config, v *view.View, env *workload.Env) awaitInput {
 	if cfg.Claims == nil && cfg.StorageClasses == nil {
-		cfg.StorageClasses = clusterparts.Map(env.StorageClasses.Watch, func(c workload.StorageClass) (scheduler.StorageClass, bool) {
-			return c.ForScheduler(), true
-		})
+		cfg.StorageClasses = clusterparts.Map(env.StorageClasses.Watch,
+			func(c workload.StorageClass) (scheduler.StorageClass, bool) {
+				return c.ForScheduler(), true
+			})
 		if cfg.Provide == nil {
 			cfg.Provide = func(context.Context, []scheduler.VolumeChoice) error { return nil }
 		}
@@ -96,7 +97,9 @@ func volumeForScheduler(v workload.PersistentVolume) (scheduler.Volume, bool) {
 }
 
 // describeMissingDriver returns "" unless a claim needs a CSI driver that no node has.
-func (c schedulerController) describeMissingDriver(ctx context.Context, env *workload.Env, claim workload.Claim) string {
+func (c schedulerController) describeMissingDriver(
+	ctx context.Context, env *workload.Env, claim workload.Claim,
+) string {
 	var driver string
 	if row, bound := c.view.Volumes.Get(claim.Status.Volume); bound {
 		driver = row.Value.Driver

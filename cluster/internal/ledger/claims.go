@@ -45,8 +45,8 @@ func (l Ledger) dropNote(ctx context.Context, key string) error {
 	return ignoreUnreadable(err)
 }
 
-// adoptClaims ties to the node those of the claims that have no node, and makes the rows that are missing. So their pods come to
-// their data, and the data can be deleted as any other claim's.
+// adoptClaims ties to the node those of the claims that have no node, and makes the rows that are missing. So their
+// pods come to their data, and the data can be deleted as any other claim's.
 func (l Ledger) adoptClaims(ctx context.Context, keys []string) (warnings []volume.Warning, err error) {
 	claims := l.claimRows()
 	_, err = l.Store.Update(ctx, func(tx *raftstore.Tx) (err error) {
@@ -67,9 +67,11 @@ func (l Ledger) adoptClaims(ctx context.Context, keys []string) (warnings []volu
 				continue
 			case c.Status.Node == "":
 				c.Namespace, c.Name = namespace, name
-				c.Status, warning.What = workload.ClaimStatus{Node: l.Node, Provisioned: true, Adopted: true}, volume.ClaimAdopted
+				c.Status = workload.ClaimStatus{Node: l.Node, Provisioned: true, Adopted: true}
+				warning.What = volume.ClaimAdopted
 			case c.Status.Deleting && c.Status.Node == l.Node && isRestored:
-				c.Status.Deleting, c.Owner, c.OwnerCreated = false, "", 0 // or the garbage collector would delete it again
+				// Or the garbage collector would delete it again.
+				c.Status.Deleting, c.Owner, c.OwnerCreated = false, "", 0
 				warning.What = volume.ClaimKept
 			case c.Status.Adopted && !c.Status.Deleting && !slices.Contains(nodes, l.Node):
 				c.Status.AlsoOn, warning.What = strings.Join(append(nodes[1:], l.Node), ","), volume.ClaimContested

@@ -1,5 +1,5 @@
-// Package ledger is the store's side of a node's claims and volumes: it takes in what the node has found on its disk, and decides
-// what a worker may write. It runs on a server, for that server or for one of its workers.
+// Package ledger is the store's side of a node's claims and volumes: it takes in what the node has found on its disk,
+// and decides what a worker may write. It runs on a server, for that server or for one of its workers.
 package ledger
 
 import (
@@ -21,8 +21,8 @@ import (
 type Ledger struct {
 	Store *raftstore.Store
 	Node  string
-	// IsTrusted is for a server. A worker's word adds to the store only while its row is from before a restore, since data attracts
-	// pods, and those bring their Secrets.
+	// IsTrusted is for a server. A worker's word adds to the store only while its row is from before a restore, since
+	// data attracts pods, and those bring their Secrets.
 	IsTrusted bool
 }
 
@@ -35,7 +35,8 @@ func (l Ledger) volumeRows() *table.Table[workload.PersistentVolume] {
 	return table.New[workload.PersistentVolume](l.Store, schema.Volumes)
 }
 
-// isRowFromBackupTx reports whether the node has yet to join since a restore. In an earlier version's row only the store's ID tells.
+// isRowFromBackupTx reports whether the node has yet to join since a restore. In an earlier version's row only the
+// store's ID tells.
 func (l Ledger) isRowFromBackupTx(tx *raftstore.Tx) bool {
 	row, err := table.New[state.NodeInfo](l.Store, schema.Nodes).GetTx(tx, l.Node)
 	store := l.Store.Stats()
@@ -48,7 +49,10 @@ func (l Ledger) isRowFromBackupTx(tx *raftstore.Tx) bool {
 // Survey returns what the node is to look for on its disk.
 func (l Ledger) Survey(ctx context.Context) (s volume.Survey, err error) {
 	isRestored := false
-	if _, err := l.Store.Update(ctx, func(tx *raftstore.Tx) error { isRestored = l.isRowFromBackupTx(tx); return nil }); err != nil {
+	if _, err := l.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		isRestored = l.isRowFromBackupTx(tx)
+		return nil
+	}); err != nil {
 		return s, err
 	}
 	s.Cluster = l.Store.Stats().Cluster
@@ -60,12 +64,16 @@ func (l Ledger) Survey(ctx context.Context) (s volume.Survey, err error) {
 	if err != nil || !isRestored {
 		return s, err
 	}
-	s.Attached, err = findRows(ctx, l.Store, schema.Volumes, `"`+l.Node+`"`, func(v workload.PersistentVolume) bool { return v.Status.Attachment(l.Node) != nil })
+	s.Attached, err = findRows(ctx, l.Store, schema.Volumes, `"`+l.Node+`"`, func(v workload.PersistentVolume) bool {
+		return v.Status.Attachment(l.Node) != nil
+	})
 	return s, err
 }
 
 // findRows decodes only the rows that have a text, since thousands of workers may ask at once.
-func findRows[T any](ctx context.Context, store *raftstore.Store, prefix, text string, matches func(T) bool) (keys []string, err error) {
+func findRows[T any](
+	ctx context.Context, store *raftstore.Store, prefix, text string, matches func(T) bool,
+) (keys []string, err error) {
 	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: prefix}) {
 		if err != nil {
 			return nil, err

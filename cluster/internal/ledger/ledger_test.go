@@ -75,7 +75,8 @@ var writes = map[string]struct {
 
 func writeOver(key, row string, rev uint64) Write {
 	w := Write{
-		Op: raftstore.Op{Kind: raftstore.PutKey, Key: key, Value: []byte(row)}, In: &raftstore.Txn{If: []raftstore.Cond{{Key: key, Number: rev}}},
+		Op:        raftstore.Op{Kind: raftstore.PutKey, Key: key, Value: []byte(row)},
+		In:        &raftstore.Txn{If: []raftstore.Cond{{Key: key, Number: rev}}},
 		UsesClaim: func(key string) bool { return key == "default/c" },
 	}
 	if row == "" {
@@ -98,7 +99,11 @@ func TestWorkerWritesOnlyItsReports(t *testing.T) {
 				t.Errorf("%s, of the manifest: %v", name, err)
 			}
 			for _, cond := range []raftstore.Cond{
-				{Key: "k", Number: rev}, {Key: c.key}, {Key: c.key, Number: rev + 1}, {Key: c.key, Number: rev - 1, Is: raftstore.Greater}, {Key: c.key, Number: 1, Field: raftstore.Version},
+				{Key: "k", Number: rev},
+				{Key: c.key},
+				{Key: c.key, Number: rev + 1},
+				{Key: c.key, Number: rev - 1, Is: raftstore.Greater},
+				{Key: c.key, Number: 1, Field: raftstore.Version},
 			} {
 				w.In.If = []raftstore.Cond{cond}
 				if l.CheckWrite(t.Context(), w) == nil {
@@ -130,7 +135,10 @@ func FuzzVolumeReport(f *testing.F) {
 		return string(encodeRow([]any{v, other}))
 	}
 	f.Fuzz(func(t *testing.T, old, row []byte) {
-		err := compareRows(old, raftstore.Op{Kind: raftstore.PutKey, Value: row}, nil, func(v *workload.PersistentVolume, asked workload.PersistentVolume) bool {
+		err := compareRows(old, raftstore.Op{
+			Kind:  raftstore.PutKey,
+			Value: row,
+		}, nil, func(v *workload.PersistentVolume, asked workload.PersistentVolume) bool {
 			return l.takeVolumeReport(v, asked.Status, func(string) bool { return true })
 		})
 		if err == nil && closedPart(old) != closedPart(row) {
@@ -166,7 +174,8 @@ func TestWorkerIsBelievedOnlyAfterARestore(t *testing.T) {
 			must(l.Store.Put(t.Context(), schema.Nodes+"w", []byte(`{"status":{"cluster":"`+cluster+`"}}`)))
 			for _, f := range findings {
 				before := l.Store.Revision()
-				if _, err := l.Enter(t.Context(), f.Finding); (l.Store.Revision() != before) != (f.counts && cluster == "earlier") {
+				_, err := l.Enter(t.Context(), f.Finding)
+				if (l.Store.Revision() != before) != (f.counts && cluster == "earlier") {
 					t.Errorf("with a row of the cluster %q: %s: %v", cluster, encodeRow(f), err)
 				}
 			}

@@ -38,7 +38,9 @@ func (l Ledger) restoreVolumeTx(tx *raftstore.Tx, r volume.Record, boot string) 
 	}
 	if _, err := tx.Get(schema.Volumes + known.Name); errors.Is(err, raftstore.ErrNotFound) {
 		// A CSI volume could name any disk and any Secret. One without a claim would take the next that fits.
-		if phase := known.Status.Phase; !l.IsTrusted && (known.IsCSI() || known.Status.Claim == "" || phase != workload.VolumeBound && phase != workload.VolumeReleased) {
+		phase := known.Status.Phase
+		if !l.IsTrusted && (known.IsCSI() || known.Status.Claim == "" ||
+			phase != workload.VolumeBound && phase != workload.VolumeReleased) {
 			return "", errNotBelieved
 		}
 		if workload.NewTables(l.Store, nil).PersistentVolumes.PutTx(tx, known.Name, known) != nil {
@@ -51,7 +53,8 @@ func (l Ledger) restoreVolumeTx(tx *raftstore.Tx, r volume.Record, boot string) 
 			return nil
 		}
 		// Only its handle shows that a worker has had a volume which the backup has elsewhere.
-		if !l.IsTrusted && v.IsCSI() && (v.Handle == "" && v.Status.Attachment(l.Node) == nil || !l.mayUseNodeID(v.Status, r.Attachment().NodeID)) {
+		if !l.IsTrusted && v.IsCSI() &&
+			(v.Handle == "" && v.Status.Attachment(l.Node) == nil || !l.mayUseNodeID(v.Status, r.Attachment().NodeID)) {
 			return errNotBelieved
 		}
 		if v.Status.Phase == workload.VolumeDeleting {
@@ -67,12 +70,13 @@ func (l Ledger) restoreVolumeTx(tx *raftstore.Tx, r volume.Record, boot string) 
 func isPlausible(v workload.PersistentVolume) bool {
 	reserved := v
 	reserved.Claim = v.Status.Claim
-	return v.Driver != "" && v.Validate() == nil && reserved.Validate() == nil && len(encodeRow(v.Status)) <= maxGrowth &&
+	return v.Driver != "" && v.Validate() == nil && reserved.Validate() == nil &&
+		len(encodeRow(v.Status)) <= maxGrowth &&
 		(v.Status.Claim != "" || v.Status.Phase != workload.VolumeBound)
 }
 
-// mergeRecord changes a row out of a backup so that the volume's data goes to no other claim than its last, and is not deleted by a
-// decision that may have been taken back.
+// mergeRecord changes a row out of a backup so that the volume's data goes to no other claim than its last, and is not
+// deleted by a decision that may have been taken back.
 func mergeRecord(v *workload.PersistentVolume, r volume.Record, node, boot string) {
 	s, known := &v.Status, r.Volume.Status
 	isOfAnother := s.Claim != known.Claim
@@ -90,10 +94,12 @@ func mergeRecord(v *workload.PersistentVolume, r volume.Record, node, boot strin
 	if !v.IsCSI() {
 		return
 	}
-	// Only a mount that the backup knows of is trusted. For any other the driver is asked again, once the other nodes have let go.
+	// Only a mount that the backup knows of is trusted. For any other the driver is asked again, once the other nodes
+	// have let go.
 	mounted, stored := r.Attachment(), s.Attachment(node)
 	mounted.Node, mounted.InUse, mounted.Detaching = node, true, false
-	mounted.Attached = stored != nil && stored.Attached && !stored.Detaching && stored.Since == mounted.Since && r.Boot == boot
+	mounted.Attached = stored != nil && stored.Attached && !stored.Detaching && stored.Since == mounted.Since &&
+		r.Boot == boot
 	if stored != nil {
 		*stored = mounted
 	} else {
@@ -101,7 +107,8 @@ func mergeRecord(v *workload.PersistentVolume, r volume.Record, node, boot strin
 	}
 }
 
-// doubtAttachment is for a volume that a backup has on the node, and that is not mounted there. It may be on another by now.
+// doubtAttachment is for a volume that a backup has on the node, and that is not mounted there. It may be on another by
+// now.
 func (l Ledger) doubtAttachment(ctx context.Context, name string) error {
 	_, err := l.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		return l.volumeRows().UpdateTx(tx, name, func(v *workload.PersistentVolume) error {

@@ -31,8 +31,8 @@ type Write struct {
 
 var errNotOwn = errors.New("a worker changes only what it reports of its own claims and volumes")
 
-// CheckWrite returns nil if the node, as a worker, may put or delete a claim, a volume or the manifest of one. The write must depend on
-// the revision of the row, so that it replaces the one that was checked.
+// CheckWrite returns nil if the node, as a worker, may put or delete a claim, a volume or the manifest of one. The
+// write must depend on the revision of the row, so that it replaces the one that was checked.
 func (l Ledger) CheckWrite(ctx context.Context, w Write) error {
 	if err := l.judgeWrite(ctx, w); err != nil {
 		return fmt.Errorf("%s may not write %.200q: %w", l.Node, w.Op.Key, err)
@@ -41,12 +41,14 @@ func (l Ledger) CheckWrite(ctx context.Context, w Write) error {
 }
 
 func (l Ledger) judgeWrite(ctx context.Context, w Write) error {
-	if len(w.In.Else) > 0 || w.Op.Kind != raftstore.PutKey && w.Op.Kind != raftstore.DeleteKey { // Else runs without the conditions
+	if len(w.In.Else) > 0 || w.Op.Kind != raftstore.PutKey && w.Op.Kind != raftstore.DeleteKey {
+		// Else runs without the conditions.
 		return errNotOwn
 	}
 	key, isManifest := strings.CutPrefix(w.Op.Key, schema.Objects)
 	isClaim, isDeletion := strings.HasPrefix(key, schema.Claims), w.Op.Kind == raftstore.DeleteKey
-	if !isClaim && !strings.HasPrefix(key, schema.Volumes) || isManifest && !isDeletion || w.Op.Lease != 0 || w.Op.Keep {
+	if !isClaim && !strings.HasPrefix(key, schema.Volumes) || isManifest && !isDeletion || w.Op.Lease != 0 ||
+		w.Op.Keep {
 		return errNotOwn
 	}
 	old, isDoomed, err := l.readReplaced(ctx, key, w.In.If)
@@ -56,13 +58,16 @@ func (l Ledger) judgeWrite(ctx context.Context, w Write) error {
 	case isClaim:
 		return compareRows(old, w.Op, l.mayReleaseClaim, l.takeClaimReport)
 	}
-	return compareRows(old, w.Op, l.mayReleaseVolume, func(v *workload.PersistentVolume, asked workload.PersistentVolume) bool {
-		return l.takeVolumeReport(v, asked.Status, w.UsesClaim)
-	})
+	return compareRows(old, w.Op, l.mayReleaseVolume,
+		func(v *workload.PersistentVolume, asked workload.PersistentVolume) bool {
+			return l.takeVolumeReport(v, asked.Status, w.UsesClaim)
+		})
 }
 
 // readReplaced returns the only value of a key under which the conditions hold, or that they never will again.
-func (l Ledger) readReplaced(ctx context.Context, key string, conds []raftstore.Cond) (value []byte, isDoomed bool, err error) {
+func (l Ledger) readReplaced(
+	ctx context.Context, key string, conds []raftstore.Cond,
+) (value []byte, isDoomed bool, err error) {
 	i := slices.IndexFunc(conds, func(c raftstore.Cond) bool {
 		return c.Key == key && c.Field == raftstore.Mod && c.Is == raftstore.Equal && c.Number != 0
 	})
@@ -81,8 +86,8 @@ func (l Ledger) readReplaced(ctx context.Context, key string, conds []raftstore.
 	return page.KVs[0].Value, false, nil
 }
 
-// compareRows lets take copy into the old row what the worker may change. The rows must then be the same, so that a field which is added
-// later is closed to workers.
+// compareRows lets take copy into the old row what the worker may change. The rows must then be the same, so that a
+// field which is added later is closed to workers.
 func compareRows[T any](old []byte, op raftstore.Op, mayRelease func(T) bool, take func(row *T, asked T) bool) error {
 	var row, asked T
 	if json.Unmarshal(old, &row) != nil {
@@ -103,7 +108,8 @@ func compareRows[T any](old []byte, op raftstore.Op, mayRelease func(T) bool, ta
 		return nil
 	}
 	// A later version has written members that this one drops. They stay as they are.
-	if bytes.Equal(old, known) || !bytes.Equal(encodeRow(asked), allowed) || !slices.Equal(listUnknown(old, known), listUnknown(op.Value, allowed)) ||
+	if bytes.Equal(old, known) || !bytes.Equal(encodeRow(asked), allowed) ||
+		!slices.Equal(listUnknown(old, known), listUnknown(op.Value, allowed)) ||
 		len(op.Value)-len(allowed) > len(old)-len(known) {
 		return errNotOwn
 	}
@@ -158,7 +164,9 @@ func (l Ledger) mayReleaseVolume(v workload.PersistentVolume) bool {
 	return l.stores(v) && v.Status.Phase == workload.VolumeDeleting
 }
 
-func (l Ledger) takeVolumeReport(v *workload.PersistentVolume, asked workload.VolumeStatus, usesClaim func(string) bool) bool {
+func (l Ledger) takeVolumeReport(
+	v *workload.PersistentVolume, asked workload.VolumeStatus, usesClaim func(string) bool,
+) bool {
 	s := &v.Status
 	if len(asked.Message) <= maxMessage {
 		s.Message = asked.Message
@@ -195,5 +203,7 @@ func (l Ledger) takeVolumeReport(v *workload.PersistentVolume, asked workload.Vo
 
 // mayUseNodeID keeps a worker from having a volume detached from another node that has it.
 func (l Ledger) mayUseNodeID(s workload.VolumeStatus, id string) bool {
-	return len(id) <= maxNodeID && !slices.ContainsFunc(s.Attachments, func(a workload.VolumeAttachment) bool { return a.Node != l.Node && a.NodeID == id })
+	return len(id) <= maxNodeID && !slices.ContainsFunc(s.Attachments, func(a workload.VolumeAttachment) bool {
+		return a.Node != l.Node && a.NodeID == id
+	})
 }

@@ -1,5 +1,5 @@
-// Package link carries calls and streams in both directions on one connection. Neither end trusts the other: what that can make it
-// hold is bounded, and a breach of the protocol ends the link.
+// Package link carries calls and streams in both directions on one connection. Neither end trusts the other: what that
+// can make it hold is bounded, and a breach of the protocol ends the link.
 package link
 
 import (
@@ -47,7 +47,8 @@ var (
 	errProtocol = errors.New("the other end has broken the protocol")
 )
 
-// Config describes one end. Its functions are called concurrently, with a context that ends with the link. Their panic ends it.
+// Config describes one end. Its functions are called concurrently, with a context that ends with the link. Their panic
+// ends it.
 type Config struct {
 	Dialer bool          // true at exactly one end
 	Idle   time.Duration // without a frame, after which the link ends
@@ -110,7 +111,8 @@ func (l *Link) End(why error) {
 // Done is closed when the link has ended.
 func (l *Link) Done() <-chan struct{} { return l.ctx.Done() }
 
-// Call returns the reply to a request. Errors: ErrBroken, ErrBusy, and ctx's cause; the other end does not learn of the last.
+// Call returns the reply to a request. Errors: ErrBroken, ErrBusy, and ctx's cause; the other end does not learn of the
+// last.
 func (l *Link) Call(ctx context.Context, request []byte) ([]byte, error) {
 	if len(request) > MaxCall {
 		return nil, fmt.Errorf("the request has %d bytes; it must have at most %d", len(request), MaxCall)
@@ -281,7 +283,8 @@ func (l *Link) goServe(serve func()) {
 	})
 }
 
-// growStack does that once, while there is nothing to copy. Otherwise a call doubles its stack several times, deep in the decoding of JSON.
+// growStack does that once, while there is nothing to copy. Otherwise a call doubles its stack several times, deep in
+// the decoding of JSON.
 //
 //go:noinline
 func growStack(i int) byte {

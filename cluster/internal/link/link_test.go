@@ -77,8 +77,10 @@ func encodeFrame(kind byte, id uint32, body string) []byte {
 func TestWhatTheOtherEndCanPinIsBounded(t *testing.T) {
 	large := strings.Repeat("x", MaxCall)
 	for name, frame := range map[string][]byte{
-		"too large": encodeFrame(frameCall, 1, large+"x"), "beyond the window": encodeFrame(frameData, 3, large),
-		"replies that are not read": encodeFrame(frameCall, 1, large), "the other end's ID": encodeFrame(frameOpen, 2, ""),
+		"too large":                 encodeFrame(frameCall, 1, large+"x"),
+		"beyond the window":         encodeFrame(frameData, 3, large),
+		"replies that are not read": encodeFrame(frameCall, 1, large),
+		"the other end's ID":        encodeFrame(frameOpen, 2, ""),
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			c, ended := serveEcho(t)
@@ -95,8 +97,10 @@ func TestWhatTheOtherEndCanPinIsBounded(t *testing.T) {
 }
 
 func FuzzFrames(f *testing.F) {
-	f.Add(slices.Concat(encodeFrame(frameOpen, 1, "echo"), encodeFrame(frameData, 1, "abc"), encodeFrame(frameCredit, 1, "\xff\x01"), encodeFrame(frameClose, 1, "")))
-	f.Add(slices.Concat(encodeFrame(frameCall, 1, "stall"), encodeFrame(frameCall, 1, "x"), encodeFrame(frameReply, 2, "x"), encodeFrame(frameBusy, 2, "")))
+	f.Add(slices.Concat(encodeFrame(frameOpen, 1, "echo"), encodeFrame(frameData, 1, "abc"),
+		encodeFrame(frameCredit, 1, "\xff\x01"), encodeFrame(frameClose, 1, "")))
+	f.Add(slices.Concat(encodeFrame(frameCall, 1, "stall"), encodeFrame(frameCall, 1, "x"),
+		encodeFrame(frameReply, 2, "x"), encodeFrame(frameBusy, 2, "")))
 	f.Fuzz(func(t *testing.T, frames []byte) {
 		synctest.Test(t, func(t *testing.T) { // which fails if a goroutine is left
 			c, ended := serveEcho(t)

@@ -117,7 +117,10 @@ func (s *stream) Write(b []byte) (written int, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for written < len(b) {
-		if err := s.awaitReadiness(&s.writeBy, func() bool { return s.credit > 0 && len(l.out) < streamsYieldAt && l.ctx.Err() == nil }); err != nil {
+		err := s.awaitReadiness(&s.writeBy, func() bool {
+			return s.credit > 0 && len(l.out) < streamsYieldAt && l.ctx.Err() == nil
+		})
+		if err != nil {
 			return written, err
 		} else if s.closedThere {
 			return written, io.ErrClosedPipe

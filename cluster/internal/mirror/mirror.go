@@ -1,4 +1,5 @@
-// Package mirror keeps the values of a watch in memory, for a part that looks them up and does not know where they come from.
+// Package mirror keeps the values of a watch in memory, for a part that looks them up and does not know where they come
+// from.
 package mirror
 
 import (
@@ -13,8 +14,8 @@ import (
 // Source is a watch that can be made to catch up.
 type Source[T any] struct {
 	Watch clusterparts.Watch[T]
-	// Sync makes the watch report progress up to the latest revision that the source knows, or to atLeast if that is later, and
-	// returns that revision. It does not wait for the consumer.
+	// Sync makes the watch report progress up to the latest revision that the source knows, or to atLeast if that is
+	// later, and returns that revision. It does not wait for the consumer.
 	Sync func(ctx context.Context, atLeast uint64) (uint64, error)
 }
 
@@ -39,8 +40,8 @@ func New[T any](source Source[T]) *Mirror[T] {
 	return &Mirror[T]{source: source, rows: map[string]Row[T]{}}
 }
 
-// Follow keeps the mirror up to date until ctx or the watch ends, and calls changed after each change. Calling it again repairs the
-// mirror. Calls must not overlap.
+// Follow keeps the mirror up to date until ctx or the watch ends, and calls changed after each change. Calling it again
+// repairs the mirror. Calls must not overlap.
 func (m *Mirror[T]) Follow(ctx context.Context, changed func(key string)) error {
 	unconfirmed := m.All() // what the snapshot has not brought yet; nil between snapshots
 	for ev, err := range m.source.Watch(ctx) {

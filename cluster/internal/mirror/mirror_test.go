@@ -43,15 +43,22 @@ func TestMirrorDropsWhatASnapshotLacks(t *testing.T) {
 		{[]event{put("a", 1), mark(clusterparts.Progress, 4)}, "abc", "a", 2, 3},
 		{[]event{put("a", 1), put("b", 2), mark(clusterparts.Synced, 5)}, "ab", "abc", 5, 5},
 		{[]event{
-			put("a", 1), put("b", 2), mark(clusterparts.Synced, 5), mark(clusterparts.Reset, 0), put("b", 2), mark(clusterparts.Synced, 6),
-			{Op: clusterparts.Delete, Key: "b", Revision: 7}, mark(clusterparts.Progress, 8),
+			put("a", 1),
+			put("b", 2),
+			mark(clusterparts.Synced, 5),
+			mark(clusterparts.Reset, 0),
+			put("b", 2),
+			mark(clusterparts.Synced, 6),
+			{Op: clusterparts.Delete, Key: "b", Revision: 7},
+			mark(clusterparts.Progress, 8),
 		}, "", "abbab", 8, 7},
 	} {
 		script, changed = c.script, nil
 		if err := m.Follow(t.Context(), func(key string) { changed = append(changed, key) }); !errors.Is(err, io.EOF) {
 			t.Fatal(err)
 		}
-		if keys := strings.Join(slices.Sorted(maps.Keys(m.All())), ""); keys != c.keys || strings.Join(changed, "") != c.changed || m.Latest() != c.latest {
+		keys := strings.Join(slices.Sorted(maps.Keys(m.All())), "")
+		if keys != c.keys || strings.Join(changed, "") != c.changed || m.Latest() != c.latest {
 			t.Errorf("%d: it has %q up to %d, and has reported %q", i, keys, m.Latest(), changed)
 		}
 		if m.WaitRevision(ended, c.reached) != nil || m.WaitRevision(ended, c.reached+1) == nil {

@@ -73,7 +73,8 @@ func (s *snapshot) describeDetail(q query) *pageDetail {
 	d, labels := &pageDetail{}, clusterparts.Labels(nil)
 	switch q.kind {
 	case "pod":
-		if i := slices.IndexFunc(s.pods, func(p listedPod) bool { return p.key == q.name }); i >= 0 && q.mayList(podResource) && q.covers(q.name) {
+		i := slices.IndexFunc(s.pods, func(p listedPod) bool { return p.key == q.name })
+		if i >= 0 && q.mayList(podResource) && q.covers(q.name) {
 			d.Pod, labels = s.pods[i].describeWhole(q.hasLogin), s.pods[i].whole().Labels
 		}
 	case "set":
@@ -81,7 +82,8 @@ func (s *snapshot) describeDetail(q query) *pageDetail {
 			d.Set = found[0].describeWhole()
 		}
 	case "node":
-		if i := slices.IndexFunc(s.nodes, func(node *pageNode) bool { return node.Name == q.name }); i >= 0 && q.mayListAll(nodeResource) {
+		i := slices.IndexFunc(s.nodes, func(node *pageNode) bool { return node.Name == q.name })
+		if i >= 0 && q.mayListAll(nodeResource) {
 			d.Node = &s.fillNodes(q, s.nodes[i:i+1])[0]
 			if v := s.View(); v != nil {
 				row, _ := v.Nodes.Get(q.name)
@@ -113,8 +115,11 @@ func (set *pageSet) describeWhole() *setDetail {
 func (p *listedPod) describeWhole(hasLogin bool) *podDetail {
 	pod := p.whole()
 	d := &podDetail{
-		pagePod: p.describe(), ReadySince: pod.Status.ReadySince, Claims: clipDetails(pod.Claims, clipText),
-		Requests: pageAmounts{pod.Requests["cpu"], pod.Requests["memory"]}, Limits: pageAmounts{pod.Limits["cpu"], pod.Limits["memory"]},
+		pagePod:    p.describe(),
+		ReadySince: pod.Status.ReadySince,
+		Claims:     clipDetails(pod.Claims, clipText),
+		Requests:   pageAmounts{pod.Requests["cpu"], pod.Requests["memory"]},
+		Limits:     pageAmounts{pod.Limits["cpu"], pod.Limits["memory"]},
 		Ports: clipDetails(pod.Ports, func(p clusterparts.PodPort) string {
 			return formatServicePort(clusterparts.ServicePort{Name: p.Name, Protocol: p.Protocol, Port: p.Port})
 		}),
@@ -122,9 +127,13 @@ func (p *listedPod) describeWhole(hasLogin bool) *podDetail {
 	all := pod.AllContainers()
 	for i, c := range all[:min(len(all), maxShownInView)] {
 		item, exit := pageContainer{Name: c.Name, State: p.state, Restarts: pod.Status.Restarts}, pod.Status.Exit
-		if k := slices.IndexFunc(pod.Status.Containers, func(s workload.ContainerStatus) bool { return s.Name == c.Name }); k >= 0 {
+		k := slices.IndexFunc(pod.Status.Containers, func(s workload.ContainerStatus) bool { return s.Name == c.Name })
+		if k >= 0 {
 			s := &pod.Status.Containers[k]
-			item.State, item.Restarts, item.Message, exit = summarizeContainerState(s), s.Restarts, clipText(s.Message), s.Exit
+			item.State = summarizeContainerState(s)
+			item.Restarts = s.Restarts
+			item.Message = clipText(s.Message)
+			exit = s.Exit
 		}
 		switch {
 		case c.Sidecar:
@@ -135,7 +144,12 @@ func (p *listedPod) describeWhole(hasLogin bool) *podDetail {
 			item.Role = "main"
 		}
 		if exit != nil {
-			item.Exit = &pageExit{Code: exit.Code, Reason: clipText(exit.Reason), Message: clipText(exit.Message), Time: exit.Time}
+			item.Exit = &pageExit{
+				Code:    exit.Code,
+				Reason:  clipText(exit.Reason),
+				Message: clipText(exit.Message),
+				Time:    exit.Time,
+			}
 		}
 		if hasLogin {
 			item.Image = clipText(c.Image)

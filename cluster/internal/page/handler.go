@@ -51,8 +51,8 @@ type Sources struct {
 	Loaded func() (endpoints, policies bool)
 	// WaitEndpoints waits until Endpoints has reached a revision of the View.
 	WaitEndpoints func(ctx context.Context, rev uint64) error
-	// UnservedServices has the reason for each service that the node's proxy does not serve. UnreachableNodes are those to whose
-	// pods its packets do not get.
+	// UnservedServices has the reason for each service that the node's proxy does not serve. UnreachableNodes are those
+	// to whose pods its packets do not get.
 	UnservedServices func() map[string]string
 	UnreachableNodes func() []string
 
@@ -123,8 +123,8 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// ServeIndex first adds the slash that the page's relative links need. The redirect is relative too, since a proxy may have
-// removed more of the path. addition is HTML for the end of the body.
+// ServeIndex first adds the slash that the page's relative links need. The redirect is relative too, since a proxy may
+// have removed more of the path. addition is HTML for the end of the body.
 func ServeIndex(w http.ResponseWriter, r *http.Request, addition []byte) {
 	if asked, _, _ := strings.Cut(r.RequestURI, "?"); strings.HasPrefix(asked, "/") && !strings.HasSuffix(asked, "/") {
 		w.Header().Set("Location", "./"+path.Base(asked)+"/")
@@ -136,7 +136,11 @@ func ServeIndex(w http.ResponseWriter, r *http.Request, addition []byte) {
 	writeResponse(w, r, "text/html; charset=utf-8", slices.Concat(index[:end], addition, index[end:]))
 }
 
-var contentTypes = map[string]string{".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml"}
+var contentTypes = map[string]string{
+	".css": "text/css; charset=utf-8",
+	".js":  "text/javascript; charset=utf-8",
+	".svg": "image/svg+xml",
+}
 
 // ServeFile serves a script, style sheet or image from the directory "files" of the page, or of one of its additions.
 func ServeFile(w http.ResponseWriter, r *http.Request, name string, additions ...embed.FS) {

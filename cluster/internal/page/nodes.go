@@ -89,7 +89,9 @@ func (s *snapshot) describeNodes(q query) pageList[pageNode] {
 	for word := range strings.FieldsSeq(strings.ToLower(q.nodeFilter)) {
 		matching = slices.DeleteFunc(matching, func(node *pageNode) bool { return !node.matchesWord(word) })
 	}
-	shown := keepUrgent(matching, maxShownNodes, func(node *pageNode) bool { return node.Name == s.Node || node.needsAttention() })
+	shown := keepUrgent(matching, maxShownNodes, func(node *pageNode) bool {
+		return node.Name == s.Node || node.needsAttention()
+	})
 	list := newPageList(len(matching), s.fillNodes(q, shown))
 	list.Total, list.Filter, list.States = len(s.nodes), q.nodeFilter, map[string]int{}
 	for _, node := range s.nodes {
@@ -102,7 +104,8 @@ func (s *snapshot) describeNodes(q query) pageList[pageNode] {
 
 func (node *pageNode) matchesWord(word string) bool {
 	return word == "cordoned" && node.Cordoned || strings.EqualFold(string(node.State), word) ||
-		strings.Contains(node.Name, word) || strings.Contains(node.Addr, word) || strings.Contains(strings.ToLower(node.Zone), word)
+		strings.Contains(node.Name, word) || strings.Contains(node.Addr, word) ||
+		strings.Contains(strings.ToLower(node.Zone), word)
 }
 
 // fillNodes returns copies with their pods.
@@ -120,7 +123,8 @@ func (s *snapshot) fillNodes(q query, nodes []*pageNode) (items []pageNode) {
 		item := *node
 		item.addPods(podsOn[node.Name], min(maxTilesPerNode, maxShownTiles/len(nodes)))
 		if !showsPods {
-			item.Pods, item.Resources, item.Message = forbiddenList[pageTile](), forbiddenList[pageResource](), "" // that names pods
+			// That names pods.
+			item.Pods, item.Resources, item.Message = forbiddenList[pageTile](), forbiddenList[pageResource](), ""
 		}
 		if !q.mayListAll(anyResource) {
 			item.Store, item.Gossip, item.Warnings = "", "", nil
@@ -131,15 +135,23 @@ func (s *snapshot) fillNodes(q query, nodes []*pageNode) (items []pageNode) {
 }
 
 func (node *pageNode) needsAttention() bool {
-	return node.State != state.Up && node.State != "" || node.Gossip != "" && node.Gossip != membership.Alive.String() ||
+	return node.State != state.Up && node.State != "" ||
+		node.Gossip != "" && node.Gossip != membership.Alive.String() ||
 		node.Cordoned || node.Draining || len(node.Conditions)+len(node.Warnings) > 0
 }
 
 func (node *pageNode) addRow(i *state.NodeInfo) {
 	s := &i.Status
-	node.State, node.Since, node.Message, node.Zone = s.State, s.Since, clipText(s.Message), i.AllLabels()[clusterparts.LabelZone]
-	node.Cordoned, node.Draining, node.Braked, node.RunsPods = i.Cordoned || s.Cordoned, i.IsDraining(), s.Braked, s.RunsPods
-	node.Taints, node.Conditions = clipDetails(slices.Concat(i.Taints, s.Taints), scheduler.Taint.String), formatConditions(s.Conditions)
+	node.State = s.State
+	node.Since = s.Since
+	node.Message = clipText(s.Message)
+	node.Zone = i.AllLabels()[clusterparts.LabelZone]
+	node.Cordoned = i.Cordoned || s.Cordoned
+	node.Draining = i.IsDraining()
+	node.Braked = s.Braked
+	node.RunsPods = s.RunsPods
+	node.Taints = clipDetails(slices.Concat(i.Taints, s.Taints), scheduler.Taint.String)
+	node.Conditions = formatConditions(s.Conditions)
 	node.Warnings, node.Worker = formatConditions(s.Warnings), s.Worker
 	node.offered = s.Resources
 	if s.Addr.IsValid() {
@@ -195,7 +207,8 @@ func (node *pageNode) addPods(pods []*listedPod, maxTiles int) {
 			requested[name] += float64(amount)
 		}
 	}
-	sorting.Func(tiles, func(a, b pageTile) int { return compareNames(a.Key, b.Key) }) // a tile keeps its place as its state changes
+	// A tile keeps its place as its state changes.
+	sorting.Func(tiles, func(a, b pageTile) int { return compareNames(a.Key, b.Key) })
 	node.Pods = newPageList(len(pods), tiles)
 	node.Pods.States = states
 
@@ -203,5 +216,7 @@ func (node *pageNode) addPods(pods []*listedPod, maxTiles int) {
 	for _, name := range slices.Sorted(maps.Keys(node.offered)) {
 		resources = append(resources, pageResource{name, requested[name], node.offered[name]})
 	}
-	node.Resources = newPageList(len(resources), keepUrgent(resources, maxShownDetails, func(r pageResource) bool { return r.Requested > 0 }))
+	node.Resources = newPageList(len(resources), keepUrgent(resources, maxShownDetails, func(r pageResource) bool {
+		return r.Requested > 0
+	}))
 }

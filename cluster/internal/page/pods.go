@@ -84,8 +84,15 @@ func listPods(v *view.View) []listedPod {
 	for _, row := range rows {
 		state := summarizePodState(&row.Value.Status)
 		i := slices.Index(shownPodStates[:], state)
-		p := listedPod{Pod: row.Value, key: row.Key, state: state, node: row.Value.Status.Node, set: clipText(setNameOfPod(row.Value))}
-		p.isRunning, p.hasMessage = row.Value.Status.Phase == workload.Running, row.Value.Status.Message != "" || state == "Failed"
+		p := listedPod{
+			Pod:   row.Value,
+			key:   row.Key,
+			state: state,
+			node:  row.Value.Status.Node,
+			set:   clipText(setNameOfPod(row.Value)),
+		}
+		p.isRunning = row.Value.Status.Phase == workload.Running
+		p.hasMessage = row.Value.Status.Message != "" || state == "Failed"
 		if packed, _ := table.GetPacked(v.Pods, row.Key); packed.Revision == row.Revision {
 			p.unpack = packed.Value
 		}
@@ -153,7 +160,8 @@ func (p *listedPod) matchesWord(word string) bool {
 	if has(p.key) || has(p.node) || has(p.state) || has(p.set) {
 		return true
 	}
-	if !p.hasMessage && strings.Trim(word, "0123456789abcdef.:") != "" { // it is in no address either, so the pod stays packed
+	if !p.hasMessage && strings.Trim(word, "0123456789abcdef.:") != "" {
+		// It is in no address either, so the pod stays packed.
 		return false
 	}
 	item := p.describe()

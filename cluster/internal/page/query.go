@@ -17,11 +17,17 @@ type query struct {
 
 func parseQuery(values url.Values, s scope) (query, error) {
 	for _, name := range []string{"filter", "nodes", "view"} {
-		if text := strings.TrimSpace(values.Get(name)); len(text) > maxFilterBytes || name != "view" && len(strings.Fields(text)) > maxFilterWords {
-			return query{}, fmt.Errorf("%s: must have at most %d bytes and %d words", name, maxFilterBytes, maxFilterWords)
+		text := strings.TrimSpace(values.Get(name))
+		if len(text) > maxFilterBytes || name != "view" && len(strings.Fields(text)) > maxFilterWords {
+			return query{}, fmt.Errorf("%s: must have at most %d bytes and %d words",
+				name, maxFilterBytes, maxFilterWords)
 		}
 	}
-	q := query{scope: s, filter: strings.TrimSpace(values.Get("filter")), nodeFilter: strings.TrimSpace(values.Get("nodes"))}
+	q := query{
+		scope:      s,
+		filter:     strings.TrimSpace(values.Get("filter")),
+		nodeFilter: strings.TrimSpace(values.Get("nodes")),
+	}
 	q.kind, q.name, _ = strings.Cut(values.Get("view"), "/")
 	if values.Get("view") != "" && (q.name == "" || !slices.Contains([]string{"pod", "set", "node"}, q.kind)) {
 		return query{}, errors.New("view: must be pod/NAMESPACE/NAME, set/NAME or node/NAME")
@@ -34,6 +40,7 @@ func (q query) key() string { return fmt.Sprintf("%#v", q) }
 
 // selectsPod leaves out the filter.
 func (q *query) selectsPod(p *listedPod) bool {
-	isInView := q.kind == "" || q.kind == "pod" && p.key == q.name || q.kind == "set" && p.set == q.name || q.kind == "node" && p.node == q.name
+	isInView := q.kind == "" || q.kind == "pod" && p.key == q.name || q.kind == "set" && p.set == q.name ||
+		q.kind == "node" && p.node == q.name
 	return isInView && q.covers(p.key)
 }

@@ -23,7 +23,8 @@ type pageReach struct {
 	Unavailable string `json:"unavailable,omitempty"` // why there is no table
 	Forbidden   bool   `json:"forbidden,omitempty"`
 
-	Outdated time.Time    `json:"outdated,omitzero"` // when the table was computed, if policies or pods have changed since
+	// When the table was computed, if policies or pods have changed since.
+	Outdated time.Time    `json:"outdated,omitzero"`
 	Groups   []pageGroup  `json:"groups,omitempty"`
 	Omitted  int          `json:"omitted"`         // groups
 	Cells    [][]pageCell `json:"cells,omitempty"` // by source and destination, as indexes of Groups
@@ -43,8 +44,8 @@ type pageCell struct {
 // maxMatrixEnds bounds the cost of a matrix, which is quadratic in the ends that the policies can tell apart.
 const maxMatrixEnds = 1000
 
-// reachCache keeps the table for as long as the policies and their pods stay the same. With many pods it costs more than the
-// rest of a state, so it is renewed less often.
+// reachCache keeps the table for as long as the policies and their pods stay the same. With many pods it costs more
+// than the rest of a state, so it is renewed less often.
 type reachCache struct {
 	policies *netpolicy.Policies
 	computed time.Time
@@ -102,7 +103,8 @@ func (n *sources) describeEnforcement() (how, text string) {
 	case n.Enforcer != nil && n.DryRun:
 		return "no", "A dry run: this node's kernel counts the packets that the policies deny, and lets them pass."
 	case n.Enforcer != nil && n.Network.Mode == state.Namespaces:
-		return "kernel", "nftables rules on this node filter the packets of its pods. A node always reaches its own pods."
+		return "kernel",
+			"nftables rules on this node filter the packets of its pods. A node always reaches its own pods."
 	case n.Policy == nil || len(checked) == 0:
 		return "no", "This node does not enforce the policies."
 	}
@@ -113,7 +115,9 @@ func (n *sources) describeEnforcement() (how, text string) {
 func (n *sources) tabulatePolicies(v *view.View, p *netpolicy.Policies) (r pageReach) {
 	stats := n.Policy.Stats()
 	if max(stats.Identities, min(stats.Pods, stats.Identities*stats.Classes)) > maxMatrixEnds {
-		return pageReach{Unavailable: "The policies tell too many kinds of pods apart for a table. Node.Policy can explain single flows."}
+		return pageReach{
+			Unavailable: "The policies tell too many kinds of pods apart for a table. Node.Policy can explain single flows.",
+		}
 	}
 	matrix := p.Matrix()
 	var indexed struct { // only the JSON form says which groups a flow joins
@@ -174,7 +178,8 @@ func formatFlowPorts(ports []string, family int) []string {
 	return ports
 }
 
-// nameGroups names pods by their sets. place has the index in groups for each of all, or -1 for addresses of a family that no pod has.
+// nameGroups names pods by their sets. place has the index in groups for each of all, or -1 for addresses of a family
+// that no pod has.
 func (n *sources) nameGroups(v *view.View, all []netpolicy.Ends) (groups []pageGroup, place []int) {
 	members, setSizes := make([]map[string][]string, len(all)), map[string]int{}
 	for i, ends := range all {
@@ -213,13 +218,15 @@ func (n *sources) nameGroups(v *view.View, all []netpolicy.Ends) (groups []pageG
 	return groups, place
 }
 
-// nameAddresses leaves out the families that pods do not have. Ranges that reach both ends of a family are what no rule singles out.
+// nameAddresses leaves out the families that pods do not have. Ranges that reach both ends of a family are what no rule
+// singles out.
 func (n *sources) nameAddresses(all []netpolicy.Range) (names []string) {
 	families := n.Network.Pods
 	for _, family := range families {
 		is4 := family.Addr().Is4()
 		ranges := slices.DeleteFunc(slices.Clone(all), func(r netpolicy.Range) bool { return r.First.Is4() != is4 })
-		switch isRest := len(ranges) > 0 && ranges[0].First.IsUnspecified() && !ranges[len(ranges)-1].Last.Next().IsValid(); {
+		switch isRest := len(ranges) > 0 && ranges[0].First.IsUnspecified() &&
+			!ranges[len(ranges)-1].Last.Next().IsValid(); {
 		case !isRest:
 			for _, r := range ranges {
 				names = append(names, r.String())

@@ -28,9 +28,18 @@ type pageRoute struct {
 func newPageRoute(kind, key string, hosts, services []string, generation int64, status workload.RouteStatus) pageRoute {
 	clip := func(names []string) []string {
 		slices.Sort(names)
-		return clipDetails(slices.DeleteFunc(slices.Compact(names), func(name string) bool { return name == "" }), clipText)
+		return clipDetails(slices.DeleteFunc(slices.Compact(names), func(name string) bool {
+			return name == ""
+		}), clipText)
 	}
-	r := pageRoute{Kind: kind, Key: key, Hosts: clip(hosts), Services: clip(services), State: "Unserved", Problems: status.Problems}
+	r := pageRoute{
+		Kind:     kind,
+		Key:      key,
+		Hosts:    clip(hosts),
+		Services: clip(services),
+		State:    "Unserved",
+		Problems: status.Problems,
+	}
 	if status.Generation != generation {
 		r.State = "Pending"
 	} else if status.Serving {
@@ -59,7 +68,8 @@ func (n *sources) listRoutes() (list pageList[pageRoute]) {
 		}
 		if o := &row.Value; routeResources[o.Kind] != "" {
 			hosts, services := readRouteSpec(o.Spec)
-			list.Items = append(list.Items, newPageRoute(o.Kind, o.Namespace+"/"+o.Name, hosts, services, o.Generation, o.Status))
+			list.Items = append(list.Items,
+				newPageRoute(o.Kind, o.Namespace+"/"+o.Name, hosts, services, o.Generation, o.Status))
 		}
 	}
 	return list
@@ -98,7 +108,9 @@ func (s *snapshot) describeRoutes(q query) (_ pageList[pageRoute], total *Traffi
 	} else if s.routes.Unavailable != "" {
 		return s.routes, nil
 	}
-	all := keepIf(s.routes.Items, func(r *pageRoute) bool { return q.mayList(routeResources[r.Kind]) && q.covers(r.Key) })
+	all := keepIf(s.routes.Items, func(r *pageRoute) bool {
+		return q.mayList(routeResources[r.Kind]) && q.covers(r.Key)
+	})
 	for i := range all {
 		r := &all[i]
 		r.Problems = clipDetails(r.Problems, clipText)
@@ -111,5 +123,7 @@ func (s *snapshot) describeRoutes(q query) (_ pageList[pageRoute], total *Traffi
 			total.Errors += r.Traffic.Errors
 		}
 	}
-	return newPageList(len(all), keepUrgent(all, maxShownRoutes, func(r pageRoute) bool { return r.State != "Served" || len(r.Problems) > 0 })), total
+	return newPageList(len(all), keepUrgent(all, maxShownRoutes, func(r pageRoute) bool {
+		return r.State != "Served" || len(r.Problems) > 0
+	})), total
 }

@@ -27,17 +27,37 @@ func largeCluster(t testing.TB, nodes, pods int) Sources {
 			put := func(key string, row any) { data, _ := json.Marshal(row); tx.Put(key, data) }
 			for i := from; i < min(from+500, pods); i++ {
 				p := workload.Pod{
-					Namespace: "big", Name: fmt.Sprintf("app%d-%d", i/100, i%100), Owner: fmt.Sprint(workload.Prefix, "sets/big/app", i/100),
-					Image: fmt.Sprint("app", i/100), Requests: map[string]int64{"cpu": 100, "memory": 1 << 27},
-					Origin: workload.Origin{Kind: workload.Deployment, Created: 1, Template: "0123456789", Number: i % 100},
-					Status: workload.PodStatus{Created: time.Now().UTC(), Node: fmt.Sprint("w", i%nodes), Phase: workload.Running, Ready: true},
+					Namespace: "big",
+					Name:      fmt.Sprintf("app%d-%d", i/100, i%100),
+					Owner:     fmt.Sprint(workload.Prefix, "sets/big/app", i/100),
+					Image:     fmt.Sprint("app", i/100),
+					Requests:  map[string]int64{"cpu": 100, "memory": 1 << 27},
+					Origin: workload.Origin{
+						Kind:     workload.Deployment,
+						Created:  1,
+						Template: "0123456789",
+						Number:   i % 100,
+					},
+					Status: workload.PodStatus{
+						Created: time.Now().UTC(),
+						Node:    fmt.Sprint("w", i%nodes),
+						Phase:   workload.Running,
+						Ready:   true,
+					},
 				}
 				put(tables.Pods.Prefix()+p.Key(), p)
 				if i%100 == 0 {
-					put(workload.Statuses(store).Prefix()+p.Owner, workload.Status{Kind: workload.Deployment, State: workload.Complete, Replicas: 100})
+					put(workload.Statuses(store).Prefix()+p.Owner, workload.Status{
+						Kind:     workload.Deployment,
+						State:    workload.Complete,
+						Replicas: 100,
+					})
 				}
 				if i < nodes {
-					node := state.NodeInfo{Name: p.Status.Node, Status: state.NodeStatus{State: state.Up, Worker: true, RunsPods: true}}
+					node := state.NodeInfo{
+						Name:   p.Status.Node,
+						Status: state.NodeStatus{State: state.Up, Worker: true, RunsPods: true},
+					}
 					node.Status.Resources = map[string]int64{"cpu": 8000, "memory": 1 << 34}
 					put(tables.Nodes.Prefix()+node.Name, node)
 				}
@@ -54,9 +74,16 @@ func largeCluster(t testing.TB, nodes, pods int) Sources {
 	}
 	t.Cleanup(func() { v.Close() })
 	return Sources{
-		Node: "n1", Store: store, Tables: &tables, View: func() *view.View { return v }, Loaded: func() (bool, bool) { return true, true },
-		Leader: func() string { return "" }, Health: func() Health { return Health{} }, Events: func() []state.Event { return nil },
-		WaitEndpoints: func(context.Context, uint64) error { return nil }, Usage: func([]*workload.Pod) map[string]workload.Usage { return nil },
+		Node:          "n1",
+		Store:         store,
+		Tables:        &tables,
+		View:          func() *view.View { return v },
+		Loaded:        func() (bool, bool) { return true, true },
+		Leader:        func() string { return "" },
+		Health:        func() Health { return Health{} },
+		Events:        func() []state.Event { return nil },
+		WaitEndpoints: func(context.Context, uint64) error { return nil },
+		Usage:         func([]*workload.Pod) map[string]workload.Usage { return nil },
 	}
 }
 
@@ -70,10 +97,12 @@ func TestEveryNodeCanBeFoundAndFewAreAsked(t *testing.T) {
 			return nil
 		}
 		s := n.takeSnapshot(n.View())
-		if p := s.describeState(query{nodeFilter: "w499"}); len(p.Nodes.Items) != 1 || p.Load.Running != 1000 || len(asked) != maxMeasuredNodes {
+		p := s.describeState(query{nodeFilter: "w499"})
+		if len(p.Nodes.Items) != 1 || p.Load.Running != 1000 || len(asked) != maxMeasuredNodes {
 			t.Errorf("%d nodes are found, and %d asked: %+v", len(p.Nodes.Items), len(asked), p.Load)
 		}
-		if p := s.describeState(query{kind: "node", name: "w499"}); p.Detail.Node == nil || p.Pods.Total != 2 || !asked["w499"] {
+		if p := s.describeState(query{kind: "node", name: "w499"}); p.Detail.Node == nil || p.Pods.Total != 2 ||
+			!asked["w499"] {
 			t.Errorf("%+v", p)
 		}
 	})
@@ -90,7 +119,12 @@ func BenchmarkTenThousandNodes(b *testing.B) {
 			h.node.takeSnapshot(h.node.View())
 		}
 	})
-	for name, q := range map[string]query{"overview": {}, "filter": {filter: "app2999"}, "node": {kind: "node", name: "w9999"}, "set": {kind: "set", name: "big/app7"}} {
+	for name, q := range map[string]query{
+		"overview": {},
+		"filter":   {filter: "app2999"},
+		"node":     {kind: "node", name: "w9999"},
+		"set":      {kind: "set", name: "big/app7"},
+	} {
 		b.Run(name, func(b *testing.B) {
 			var body []byte
 			for b.Loop() {

@@ -17,8 +17,10 @@ type pageService struct {
 	ExternalName string                   `json:"externalName,omitempty"`
 	Addrs        []string                 `json:"addrs,omitempty"`
 	Ports        []string                 `json:"ports,omitempty"`
-	Endpoints    *pageEndpoints           `json:"endpoints,omitempty"` // nil: this node does not know them, or it is an alias
-	Problem      string                   `json:"problem,omitempty"`   // why this node does not serve it, or not all of its connections
+	// nil: this node does not know them, or it is an alias.
+	Endpoints *pageEndpoints `json:"endpoints,omitempty"`
+	// Why this node does not serve it, or not all of its connections.
+	Problem string `json:"problem,omitempty"`
 }
 
 // pageEndpoints counts those of the family that has more, so that a pod with two addresses counts once.
@@ -49,8 +51,12 @@ func (n *sources) listServices(v *view.View) []pageService {
 	for _, row := range v.Services.All() {
 		s := &row.Value
 		item := pageService{
-			Key: row.Key, Type: s.EffectiveType(), Headless: s.Headless, ExternalName: s.ExternalName, Ports: clipDetails(s.Ports, formatServicePort),
-			Addrs: clipDetails(slices.Concat(s.VIPs, s.LoadBalancerIPs, s.ExternalIPs), netip.Addr.String),
+			Key:          row.Key,
+			Type:         s.EffectiveType(),
+			Headless:     s.Headless,
+			ExternalName: s.ExternalName,
+			Ports:        clipDetails(s.Ports, formatServicePort),
+			Addrs:        clipDetails(slices.Concat(s.VIPs, s.LoadBalancerIPs, s.ExternalIPs), netip.Addr.String),
 		}
 		if endpoints, ok := tracked[row.Key]; ok && s.ExternalName == "" {
 			item.Endpoints = countEndpoints(endpoints)
@@ -95,7 +101,9 @@ func (s pageService) isUnserved() bool {
 func describeUnreachable(all []*clusterparts.EndpointSlice, nodes []string) string {
 	for _, node := range nodes {
 		for _, slice := range all {
-			if slices.ContainsFunc(slice.Endpoints, func(e clusterparts.Endpoint) bool { return e.Ready && e.Node == node }) {
+			if slices.ContainsFunc(slice.Endpoints, func(e clusterparts.Endpoint) bool {
+				return e.Ready && e.Node == node
+			}) {
 				return "its endpoints on " + node + " cannot be reached from this node"
 			}
 		}

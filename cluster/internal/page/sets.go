@@ -68,7 +68,8 @@ func (n *sources) explainMissingReplica(rows string) string {
 	return ""
 }
 
-// listSets puts those in trouble first. It reads the local replica, since only the node that leads has a cache of the statuses.
+// listSets puts those in trouble first. It reads the local replica, since only the node that leads has a cache of the
+// statuses.
 func (n *sources) listSets() pageList[pageSet] {
 	if why := n.explainMissingReplica("sets"); why != "" {
 		return unavailableList[pageSet](why)
@@ -81,10 +82,20 @@ func (n *sources) listSets() pageList[pageSet] {
 		}
 		s := row.Value
 		set := pageSet{
-			Name: clipText(setNameOfOwner(row.Key)), Kind: s.Kind, State: s.State, Message: clipText(s.Message), Replicas: s.Replicas,
-			PodCounts: s.PodCounts, Scheduled: s.Scheduled, Unread: clipDetails(s.Unread, clipText),
-			Trouble: s.Troubled > 0 || s.State == workload.Stalled || s.State == workload.JobFailed || s.State == workload.Invalid,
-			Object:  objectOfOwner(row.Key, s.Kind), created: s.Created, started: s.Started, templates: s.Templates,
+			Name:      clipText(setNameOfOwner(row.Key)),
+			Kind:      s.Kind,
+			State:     s.State,
+			Message:   clipText(s.Message),
+			Replicas:  s.Replicas,
+			PodCounts: s.PodCounts,
+			Scheduled: s.Scheduled,
+			Unread:    clipDetails(s.Unread, clipText),
+			Trouble: s.Troubled > 0 || s.State == workload.Stalled || s.State == workload.JobFailed ||
+				s.State == workload.Invalid,
+			Object:    objectOfOwner(row.Key, s.Kind),
+			created:   s.Created,
+			started:   s.Started,
+			templates: s.Templates,
 		}
 		if len(s.Templates) > 0 {
 			set.Revision = s.Templates[len(s.Templates)-1].Number
@@ -113,7 +124,9 @@ func (s scope) showsSet(set *pageSet) bool {
 }
 
 func (s *snapshot) visibleSets(q query) []pageSet {
-	all := keepIf(s.sets.Items, func(set *pageSet) bool { return (q.kind == "" || set.Name == q.name) && q.showsSet(set) })
+	all := keepIf(s.sets.Items, func(set *pageSet) bool {
+		return (q.kind == "" || set.Name == q.name) && q.showsSet(set)
+	})
 	for i := 0; i < len(all) && !q.mayList(podResource); i++ {
 		all[i].Message = "" // it quotes those of pods
 	}
@@ -127,7 +140,9 @@ func (s *snapshot) describeSets(q query) pageList[pageSet] {
 		return s.sets
 	}
 	all := s.visibleSets(q)
-	list := newPageList(len(all), keepUrgent(all, maxShownSets, func(s pageSet) bool { return s.Trouble || s.State != workload.Complete }))
+	list := newPageList(len(all), keepUrgent(all, maxShownSets, func(s pageSet) bool {
+		return s.Trouble || s.State != workload.Complete
+	}))
 	list.States = map[string]int{}
 	for i := range all {
 		list.States[string(all[i].State)]++

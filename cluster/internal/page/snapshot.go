@@ -43,7 +43,11 @@ func (n *sources) takeSnapshot(v *view.View) *snapshot {
 		s.sets, s.routes = unavailableList[pageSet](s.unloaded), unavailableList[pageRoute](s.unloaded)
 		return s
 	}
-	s.pods, s.sets, s.services, s.routes, s.volumes = listPods(v), n.listSets(), n.listServices(v), n.listRoutes(), listVolumes(v)
+	s.pods = listPods(v)
+	s.sets = n.listSets()
+	s.services = n.listServices(v)
+	s.routes = n.listRoutes()
+	s.volumes = listVolumes(v)
 	s.images = countImages(s.pods)
 	if len(s.routes.Items) > 0 {
 		s.traffic = n.Traffic()
@@ -63,7 +67,11 @@ func (s *snapshot) describeState(q query) pageState {
 		p.Detail = s.describeDetail(q)
 		return p
 	}
-	p.Nodes, p.Sets, p.Services, p.Volumes, p.Images = s.describeNodes(q), s.describeSets(q), s.describeServices(q), s.describeVolumes(q), s.describeImages(q)
+	p.Nodes = s.describeNodes(q)
+	p.Sets = s.describeSets(q)
+	p.Services = s.describeServices(q)
+	p.Volumes = s.describeVolumes(q)
+	p.Images = s.describeImages(q)
 	p.Routes, p.Traffic = s.describeRoutes(q)
 	p.Reach = s.reach
 	if slices.ContainsFunc(reachResources, func(resource string) bool { return !q.mayListAll(resource) }) {

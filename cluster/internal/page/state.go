@@ -157,8 +157,8 @@ func (c *stateCache) encodeState(ctx context.Context, n *sources, q query) ([]by
 	return encoded[key], nil
 }
 
-// catchUp keeps a set from being shown as complete beside a service without endpoints: sets are read from the store, which the rest
-// follows. A node that is too slow for that shows what it has.
+// catchUp keeps a set from being shown as complete beside a service without endpoints: sets are read from the store,
+// which the rest follows. A node that is too slow for that shows what it has.
 func (n *sources) catchUp(v *view.View) {
 	if v == nil || n.Store == nil {
 		return
@@ -193,8 +193,16 @@ func describeStore(store *raftstore.Store) (*pageStore, []pagePeer) {
 	sorting.Func(peers, func(a, b pagePeer) int { return compareNames(a.Name, b.Name) })
 	shown := keepUrgent(peers, maxShownPeers, func(p pagePeer) bool { return p.Role != "learner" })
 	return &pageStore{
-		Leader: s.Leader, Term: s.Term, Revision: s.Revision, Keys: s.Keys, Size: s.Size, Quota: s.Quota, DiskFull: s.DiskFull,
-		Leases: s.Leases, Voters: s.Voters, Peers: newPageList(len(peers), shown),
+		Leader:   s.Leader,
+		Term:     s.Term,
+		Revision: s.Revision,
+		Keys:     s.Keys,
+		Size:     s.Size,
+		Quota:    s.Quota,
+		DiskFull: s.DiskFull,
+		Leases:   s.Leases,
+		Voters:   s.Voters,
+		Peers:    newPageList(len(peers), shown),
 	}, peers
 }
 
@@ -222,7 +230,8 @@ func keepUrgent[T any](all []T, limit int, isUrgent func(T) bool) (kept []T) {
 // compareNames puts n2 before n10.
 func compareNames(a, b string) int {
 	const digits = "0123456789"
-	return cmp.Or(strings.Compare(strings.TrimRight(a, digits), strings.TrimRight(b, digits)), len(a)-len(b), strings.Compare(a, b))
+	return cmp.Or(strings.Compare(strings.TrimRight(a, digits), strings.TrimRight(b, digits)), len(a)-len(b),
+		strings.Compare(a, b))
 }
 
 func clipText(text string) string {

@@ -24,22 +24,35 @@ const (
 	claimResource    = "persistentvolumeclaims"
 	volumeResource   = "persistentvolumes"
 	usageResource    = "pods.metrics.k8s.io"
-	// anyResource stands for what the API has no kind for: the store, the parts' warnings, the sets of an application's own rows.
+	// anyResource stands for what the API has no kind for: the store, the parts' warnings, the sets of an application's
+	// own rows.
 	anyResource = "*.*"
 )
 
 var (
 	setResources = map[string]string{
-		"Deployment": "deployments.apps", "StatefulSet": "statefulsets.apps", "DaemonSet": "daemonsets.apps", "ReplicaSet": "replicasets.apps",
-		"ReplicationController": "replicationcontrollers", "Job": "jobs.batch", "CronJob": "cronjobs.batch",
+		"Deployment":              "deployments.apps",
+		"StatefulSet":             "statefulsets.apps",
+		"DaemonSet":               "daemonsets.apps",
+		"ReplicaSet":              "replicasets.apps",
+		"ReplicationController":   "replicationcontrollers",
+		"Job":                     "jobs.batch",
+		"CronJob":                 "cronjobs.batch",
 		"HorizontalPodAutoscaler": "horizontalpodautoscalers.autoscaling",
 	}
 	routeResources = map[string]string{
-		"Route": "ingresses.networking.k8s.io", "Ingress": "ingresses.networking.k8s.io",
-		"HTTPRoute": "httproutes.gateway.networking.k8s.io", "GRPCRoute": "grpcroutes.gateway.networking.k8s.io",
-		"TLSRoute": "tlsroutes.gateway.networking.k8s.io", "TCPRoute": "tcproutes.gateway.networking.k8s.io", "UDPRoute": "udproutes.gateway.networking.k8s.io",
+		"Route":     "ingresses.networking.k8s.io",
+		"Ingress":   "ingresses.networking.k8s.io",
+		"HTTPRoute": "httproutes.gateway.networking.k8s.io",
+		"GRPCRoute": "grpcroutes.gateway.networking.k8s.io",
+		"TLSRoute":  "tlsroutes.gateway.networking.k8s.io",
+		"TCPRoute":  "tcproutes.gateway.networking.k8s.io",
+		"UDPRoute":  "udproutes.gateway.networking.k8s.io",
 	}
-	reachResources = []string{podResource, nodeResource, "networkpolicies.networking.k8s.io", "clusternetworkpolicies.policy.networking.k8s.io"}
+	reachResources = []string{
+		podResource, nodeResource, "networkpolicies.networking.k8s.io",
+		"clusternetworkpolicies.policy.networking.k8s.io",
+	}
 )
 
 // scope is what a request may see. The zero value is that of the open handler.
@@ -52,9 +65,16 @@ type scope struct {
 
 // scope asks all its questions at once, so that none waits while it has the state's turn.
 func (v Viewer) scope() scope {
-	s := scope{hasLogin: true, user: v.Name, namespace: v.Namespace, here: map[string]bool{}, everywhere: map[string]bool{}}
+	s := scope{
+		hasLogin:   true,
+		user:       v.Name,
+		namespace:  v.Namespace,
+		here:       map[string]bool{},
+		everywhere: map[string]bool{},
+	}
 	namespaced := []string{podResource, eventResource, serviceResource, endpointResource, claimResource, usageResource}
-	for _, resource := range slices.AppendSeq(slices.AppendSeq(namespaced, maps.Values(setResources)), maps.Values(routeResources)) {
+	for _, resource := range slices.AppendSeq(slices.AppendSeq(namespaced, maps.Values(setResources)),
+		maps.Values(routeResources)) {
 		s.here[resource] = v.MayList(resource, v.Namespace)
 	}
 	for _, resource := range append([]string{eventResource, volumeResource, anyResource}, reachResources...) {

@@ -21,7 +21,15 @@ type pageVolume struct {
 func listVolumes(v *view.View) (all []pageVolume) {
 	for _, row := range v.Claims.All() {
 		c, s := &row.Value, &row.Value.Status
-		item := pageVolume{Claim: row.Key, Volume: s.Volume, State: "Pending", Class: cmp.Or(s.Class, c.Class), Size: c.Size, Node: s.Node, Message: clipText(s.Message)}
+		item := pageVolume{
+			Claim:   row.Key,
+			Volume:  s.Volume,
+			State:   "Pending",
+			Class:   cmp.Or(s.Class, c.Class),
+			Size:    c.Size,
+			Node:    s.Node,
+			Message: clipText(s.Message),
+		}
 		if item.Class == workload.NoClass {
 			item.Class = ""
 		}
@@ -35,7 +43,14 @@ func listVolumes(v *view.View) (all []pageVolume) {
 	for _, row := range v.Volumes.All() {
 		if p, s := &row.Value, &row.Value.Status; s.Phase != workload.VolumeBound || s.Message != "" {
 			phase := cmp.Or(s.Phase, workload.VolumeAvailable)
-			all = append(all, pageVolume{Volume: row.Key, State: string(phase), Class: p.Class, Size: p.Size, Node: p.Node, Message: clipText(s.Message)})
+			all = append(all, pageVolume{
+				Volume:  row.Key,
+				State:   string(phase),
+				Class:   p.Class,
+				Size:    p.Size,
+				Node:    p.Node,
+				Message: clipText(s.Message),
+			})
 		}
 	}
 	return all
@@ -47,6 +62,10 @@ func (s *snapshot) describeVolumes(q query) pageList[pageVolume] {
 	} else if s.unloaded != "" {
 		return unavailableList[pageVolume](s.unloaded)
 	}
-	all := keepIf(s.volumes, func(v *pageVolume) bool { return v.Claim != "" && q.covers(v.Claim) || q.showsGlobal(volumeResource) })
-	return newPageList(len(all), keepUrgent(all, maxShownVolumes, func(v pageVolume) bool { return v.State == "Pending" || v.Message != "" }))
+	all := keepIf(s.volumes, func(v *pageVolume) bool {
+		return v.Claim != "" && q.covers(v.Claim) || q.showsGlobal(volumeResource)
+	})
+	return newPageList(len(all), keepUrgent(all, maxShownVolumes, func(v pageVolume) bool {
+		return v.State == "Pending" || v.Message != ""
+	}))
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/certs"
 )
 
-// A client is no node, and may not know which one it reaches. Its envelope has only the member "client", which holds the request, and
-// the reply names the node.
+// A client is no node, and may not know which one it reaches. Its envelope has only the member "client", which holds
+// the request, and the reply names the node.
 
 // ClientHandler serves a client's request. names are those in its certificate. The handler decides what they permit.
 type ClientHandler func(ctx context.Context, c *Conn, names []string, args json.RawMessage) error
@@ -19,7 +19,9 @@ type ClientHandler func(ctx context.Context, c *Conn, names []string, args json.
 // ErrUnknownRequest means that a node's version does not know a client's request.
 var ErrUnknownRequest = errors.New("this version does not know the request")
 
-func (e *Endpoint) acceptClient(c *Conn, request map[string]json.RawMessage) (func(context.Context, *Conn) error, error) {
+func (e *Endpoint) acceptClient(
+	c *Conn, request map[string]json.RawMessage,
+) (func(context.Context, *Conn) error, error) {
 	var names []string
 	if secure, ok := c.Conn.(*tls.Conn); ok {
 		names = certs.Names(secure.ConnectionState().PeerCertificates[0])
@@ -32,7 +34,8 @@ func (e *Endpoint) acceptClient(c *Conn, request map[string]json.RawMessage) (fu
 	return nil, ErrUnknownRequest
 }
 
-// AskAsClient sends a request to a ClientHandler, on a new connection to a node's port. It closes that on an error, and when ctx ends.
+// AskAsClient sends a request to a ClientHandler, on a new connection to a node's port. It closes that on an error, and
+// when ctx ends.
 func AskAsClient(ctx context.Context, raw net.Conn, secure *tls.Config, name string, args any) (*Conn, error) {
 	stop := context.AfterFunc(ctx, func() { raw.Close() })
 	c, e := newConn(raw, func() { stop(); raw.Close() }), Endpoint{TLS: secure}

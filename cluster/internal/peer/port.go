@@ -16,8 +16,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// Protocol is the first byte of a connection to a node's port. The store's connections have no byte of their own, and never
-// begin with one of the others, so that a plain raftstore can connect.
+// Protocol is the first byte of a connection to a node's port. The store's connections have no byte of their own, and
+// never begin with one of the others, so that a plain raftstore can connect.
 type Protocol byte
 
 // The protocols.
@@ -70,7 +70,11 @@ func Listen(network clusterparts.Network, listen string, guard Guard) (p *Port, 
 		}
 	}
 	for _, proto := range []Protocol{Store, Gossip, Credentials, Requests, Workers} {
-		p.listeners[proto] = &protocolListener{addr: p.listener.Addr(), conns: make(chan net.Conn), closed: make(chan struct{})}
+		p.listeners[proto] = &protocolListener{
+			addr:   p.listener.Addr(),
+			conns:  make(chan net.Conn),
+			closed: make(chan struct{}),
+		}
 	}
 	p.wg.Go(p.sortConnections)
 	return p, nil
@@ -264,7 +268,8 @@ func (n protocolNetwork) LookupHost(ctx context.Context, host string) ([]string,
 	return lookUpHost(ctx, n.port.network, host)
 }
 
-// ResolveAll returns all addresses of the names in a list of host:port. A name that has none stays, since dialling it gives the reason.
+// ResolveAll returns all addresses of the names in a list of host:port. A name that has none stays, since dialling it
+// gives the reason.
 func ResolveAll(ctx context.Context, network clusterparts.Network, hostPorts []string) (addrs []string) {
 	for _, hostPort := range hostPorts {
 		host, port, _ := net.SplitHostPort(hostPort)

@@ -20,9 +20,9 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// Nodes ask each other for what the store is the wrong place for: how far their data planes are, and the logs of pods. A
-// connection carries lines of JSON. It begins with a request and its reply. A request has the members of an envelope, and one
-// more, whose name is that of its handler.
+// Nodes ask each other for what the store is the wrong place for: how far their data planes are, and the logs of pods.
+// A connection carries lines of JSON. It begins with a request and its reply. A request has the members of an envelope,
+// and one more, whose name is that of its handler.
 
 type envelope struct {
 	Cluster string `json:"cluster"`
@@ -94,12 +94,13 @@ type Endpoint struct {
 	TLS           *tls.Config // nil: none
 	DialTimeout   time.Duration
 	Clients       map[string]ClientHandler // by the request's name
-	// Relay leads to a node without a port, and from one to any. Its connections have been authenticated. It may be nil.
+	// Relay leads to a node without a port, and from one to any. Its connections have been authenticated. It may be
+	// nil.
 	Relay func(ctx context.Context, to string) (net.Conn, error)
 }
 
-// Serve answers requests with the handlers of their names. When ctx ends it closes their connections, and it returns once the port
-// is closed too and all have ended.
+// Serve answers requests with the handlers of their names. When ctx ends it closes their connections, and it returns
+// once the port is closed too and all have ended.
 func (e *Endpoint) Serve(ctx context.Context, handlers map[string]Handler) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -136,7 +137,9 @@ func (e *Endpoint) ServeConnection(ctx context.Context, raw net.Conn, handlers m
 	}
 }
 
-func (e *Endpoint) acceptRequest(c *Conn, request []byte, handlers map[string]Handler, accepted *reply) (func(context.Context, *Conn) error, error) {
+func (e *Endpoint) acceptRequest(
+	c *Conn, request []byte, handlers map[string]Handler, accepted *reply,
+) (func(context.Context, *Conn) error, error) {
 	var head envelope
 	var members map[string]json.RawMessage
 	if err := cmp.Or(json.Unmarshal(request, &head), json.Unmarshal(request, &members)); err != nil {
@@ -163,14 +166,16 @@ func (e *Endpoint) acceptRequest(c *Conn, request []byte, handlers map[string]Ha
 // checkCertificateName verifies that the other end is the node it is taken for, unless all nodes share one certificate.
 func (e *Endpoint) checkCertificateName(c *Conn, name string) error {
 	if secure, ok := c.Conn.(*tls.Conn); ok && e.TLS.ServerName == "" {
-		if chain := secure.ConnectionState().PeerCertificates; len(chain) == 0 || !slices.Contains(certs.Names(chain[0]), name) {
+		chain := secure.ConnectionState().PeerCertificates
+		if len(chain) == 0 || !slices.Contains(certs.Names(chain[0]), name) {
 			return fmt.Errorf("the certificate is not that of %q", name)
 		}
 	}
 	return nil
 }
 
-// Dial sends a request to the handler with that name on a node, which may be this one. The connection is closed when ctx ends.
+// Dial sends a request to the handler with that name on a node, which may be this one. The connection is closed when
+// ctx ends.
 func (e *Endpoint) Dial(ctx context.Context, to string, addr netip.AddrPort, name string, args any) (*Conn, error) {
 	if e.Relay != nil && addr.Port() == 0 {
 		e = &Endpoint{Cluster: e.Cluster, Node: e.Node, Relay: e.Relay}
@@ -193,7 +198,9 @@ func (e *Endpoint) Dial(ctx context.Context, to string, addr netip.AddrPort, nam
 }
 
 // DialWithin is Dial for a connection that lasts until life ends. ctx limits only the dialing.
-func (e *Endpoint) DialWithin(ctx, life context.Context, to string, addr netip.AddrPort, name string, args any) (*Conn, error) {
+func (e *Endpoint) DialWithin(
+	ctx, life context.Context, to string, addr netip.AddrPort, name string, args any,
+) (*Conn, error) {
 	life, end := context.WithCancel(life)
 	stop := context.AfterFunc(ctx, end)
 	c, err := e.Dial(life, to, addr, name, args)

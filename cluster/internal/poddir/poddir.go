@@ -17,8 +17,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// record is needed because the pod's row may be gone or have moved when the node process comes back, and the pod would then run
-// for ever. The file is not synced: what loses it, a crash of the machine, ends the pod too.
+// record is needed because the pod's row may be gone or have moved when the node process comes back, and the pod would
+// then run for ever. The file is not synced: what loses it, a crash of the machine, ends the pod too.
 type record struct {
 	Version int          `json:"version"`
 	Pod     workload.Pod `json:"pod"` // with its placement and addresses; finished once its last run has ended
@@ -54,8 +54,8 @@ func (r Root) Record(p *workload.Pod) error {
 	return atomicfile.Write(filepath.Join(r.Of(p.Key()), recordFile), data)
 }
 
-// MarkStopped notes that a pod's runner has returned and left nothing running, or takes that back before it is called again. A mark
-// that cannot be written costs one needless call.
+// MarkStopped notes that a pod's runner has returned and left nothing running, or takes that back before it is called
+// again. A mark that cannot be written costs one needless call.
 func (r Root) MarkStopped(key string, stopped bool) {
 	if path := filepath.Join(r.Of(key), stoppedFile); stopped {
 		_ = os.WriteFile(path, nil, 0o600)
@@ -104,7 +104,8 @@ func (r Root) Load(log *slog.Logger) (map[string]*workload.Pod, error) {
 		err = json.Unmarshal(data, &found)
 		switch {
 		case found.Version > recordVersion:
-			return nil, fmt.Errorf("cluster: %s has format version %d, and this program reads %d: %w", dir, found.Version, recordVersion, raftstore.ErrVersion)
+			return nil, fmt.Errorf("cluster: %s has format version %d, and this program reads %d: %w",
+				dir, found.Version, recordVersion, raftstore.ErrVersion)
 		case err == nil && Name(found.Pod.Key()) == entry.Name():
 			pods[found.Pod.Key()] = &found.Pod
 		case entry.IsDir():

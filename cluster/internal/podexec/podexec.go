@@ -1,7 +1,8 @@
-// Package podexec carries a command's input, output and result over a connection: from a client to its node, and from there to the pod's.
+// Package podexec carries a command's input, output and result over a connection: from a client to its node, and from
+// there to the pod's.
 //
-// Both directions are frames of a kind, a length of four bytes, and that many bytes. The caller's first frame has the command, and the
-// other side's last one the result.
+// Both directions are frames of a kind, a length of four bytes, and that many bytes. The caller's first frame has the
+// command, and the other side's last one the result.
 package podexec
 
 import (
@@ -52,7 +53,8 @@ const (
 	maxCommand = 512 << 10
 	maxFrame   = 8 * maxCommand // however JSON escapes it
 	chunk      = 32 << 10
-	// window is how many frames of a terminal's input may be unread. The other side has room for them, so a resize never waits behind one.
+	// window is how many frames of a terminal's input may be unread. The other side has room for them, so a resize
+	// never waits behind one.
 	window    = 32
 	keepAlive = 2 * time.Second
 	patience  = 5 * keepAlive
@@ -81,7 +83,8 @@ var kinds = map[string]error{
 // Validate checks what a user gives.
 func Validate(podKey string, o state.ExecOptions) error {
 	errs, size := validation.FieldErrors{Object: "Exec"}, 0
-	if namespace, name, _ := strings.Cut(podKey, "/"); manifest.DNSLabel(namespace) != "" || manifest.DNSSubdomain(name) != "" {
+	namespace, name, _ := strings.Cut(podKey, "/")
+	if manifest.DNSLabel(namespace) != "" || manifest.DNSSubdomain(name) != "" {
 		errs.Addf("podKey", "is %.80q; must be a pod's namespace/name", podKey)
 	}
 	for i, word := range o.Command {
@@ -167,7 +170,8 @@ func Call(ctx context.Context, c net.Conn, o state.ExecOptions) error {
 		beside.Go(func() { l.keepAlive(calling) })
 		beside.Go(func() { l.sendSizes(calling, o.Resize) })
 	}
-	var unread chan struct{} // other input is only held back by the connection, so that it does not depend on the output being read
+	// Other input is only held back by the connection, so that it does not depend on the output being read.
+	var unread chan struct{}
 	if o.TTY {
 		unread = make(chan struct{}, window)
 	}
@@ -178,7 +182,9 @@ func Call(ctx context.Context, c net.Conn, o state.ExecOptions) error {
 		kind, data, err := l.receive()
 		switch to := map[byte]io.Writer{kindStdout: o.Stdout, kindStderr: o.Stderr}[kind]; {
 		case err != nil:
-			return cmp.Or(context.Cause(calling), fmt.Errorf("cluster: the connection to the command broke off (%s): %w", err.Error(), io.ErrUnexpectedEOF))
+			return cmp.Or(context.Cause(calling),
+				fmt.Errorf("cluster: the connection to the command broke off (%s): %w",
+					err.Error(), io.ErrUnexpectedEOF))
 		case kind == kindResult:
 			return decodeResult(data)
 		case kind == kindTaken && len(unread) > 0:
@@ -275,7 +281,13 @@ func Serve(ctx context.Context, c net.Conn, run func(context.Context, state.Exec
 	defer cancel()
 	input, toInput := io.Pipe()
 	sizes := make(chan workload.TerminalSize, 1)
-	o := state.ExecOptions{Container: s.Container, Stdout: frameWriter{l, kindStdout}, Stderr: frameWriter{l, kindStderr}, TTY: s.TTY, Resize: sizes}
+	o := state.ExecOptions{
+		Container: s.Container,
+		Stdout:    frameWriter{l, kindStdout},
+		Stderr:    frameWriter{l, kindStderr},
+		TTY:       s.TTY,
+		Resize:    sizes,
+	}
 	for _, word := range s.Command {
 		o.Command = append(o.Command, string(word))
 	}

@@ -48,7 +48,8 @@ func TestResizePassesUnreadInput(t *testing.T) {
 		time.AfterFunc(time.Second/2, func() { sizes <- want }) // by then all input that can be is on its way
 		var output bytes.Buffer
 		o := state.ExecOptions{TTY: true, Stdin: bytes.NewReader(input), Stdout: &output, Resize: sizes}
-		if err := remotely(remotely(command))(t.Context(), o); err != nil || !bytes.Equal(output.Bytes(), input) { // a client, its node, the pod's
+		if err := remotely(remotely(command))(t.Context(), o); err != nil || !bytes.Equal(output.Bytes(), input) {
+			// A client, its node, the pod's.
 			t.Errorf("%d of %d bytes have come back: %v", output.Len(), len(input), err)
 		}
 	})

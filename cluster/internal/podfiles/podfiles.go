@@ -1,5 +1,5 @@
-// Package podfiles gives a pod its volumes other than claims, and its variables from ConfigMaps, Secrets and its own fields. It keeps
-// the files up to date while the pod is on the node.
+// Package podfiles gives a pod its volumes other than claims, and its variables from ConfigMaps, Secrets and its own
+// fields. It keeps the files up to date while the pod is on the node.
 package podfiles
 
 import (
@@ -26,10 +26,12 @@ import (
 // Config is what the package needs of its node.
 type Config struct {
 	Dirs poddir.Root
-	// Read returns the values of a ConfigMap or a Secret as the node knows them, without asking others. See [ErrMissing].
+	// Read returns the values of a ConfigMap or a Secret as the node knows them, without asking others. See
+	// [ErrMissing].
 	Read    func(context.Context, Ref) (map[string][]byte, error)
 	Machine func() Machine
-	// Isolates reports whether a pod's runner mounts its volumes, so that only the node has to reach them on the machine.
+	// Isolates reports whether a pod's runner mounts its volumes, so that only the node has to reach them on the
+	// machine.
 	Isolates func(*workload.Pod) bool
 	// HasSupplier means that any pod may have files, from [Supply].
 	HasSupplier bool
@@ -67,8 +69,8 @@ func New(cfg Config) *Files {
 	return &Files{cfg: cfg, wake: make(chan struct{}, 1), followed: map[string]*followedPod{}}
 }
 
-// Prepare sets the VolumeDirs, Sourced and PullConfigs of r. A *WaitError may go away by itself. A Resumed pod makes do with what it
-// had, since it may be running.
+// Prepare sets the VolumeDirs, Sourced and PullConfigs of r. A *WaitError may go away by itself. A Resumed pod makes do
+// with what it had, since it may be running.
 func (f *Files) Prepare(ctx context.Context, r *runner.Running) (err error) {
 	p := new(r.Pod)
 	if len(p.Volumes) > 0 {
@@ -136,7 +138,9 @@ func (f *Files) makeVolume(p *workload.Pod, v workload.Volume) (string, error) {
 	case v.HostPath != "":
 		return v.HostPath, PrepareHostPath(v)
 	}
-	dir, err := f.privateDir(p, slices.ContainsFunc(v.Files, func(s workload.FileSource) bool { return s.Secret != "" }))
+	dir, err := f.privateDir(p, slices.ContainsFunc(v.Files, func(s workload.FileSource) bool {
+		return s.Secret != ""
+	}))
 	dir = filepath.Join(dir, v.Name)
 	if err == nil && len(v.Files) == 0 {
 		err = makeDir(dir, 0o777) // its containers may have different users

@@ -14,7 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
 
-// memoryDir is a tmpfs on nearly every Linux. The node mounts nothing, so it needs no privileges and leaves no mount behind.
+// memoryDir is a tmpfs on nearly every Linux. The node mounts nothing, so it needs no privileges and leaves no mount
+// behind.
 const memoryDir = "/dev/shm"
 
 // secretDir keeps Secrets off the disk where the system has a place for that.
@@ -27,8 +28,8 @@ func (f *Files) secretDir(p *workload.Pod) string {
 	return filepath.Join(memoryDir, fmt.Sprintf("clusterparts-%x", sum[:12]))
 }
 
-// privateDir returns a directory that the machine's other users cannot reach. A process may have any user, and must reach it. So its
-// name is random, in a directory that only the node can list.
+// privateDir returns a directory that the machine's other users cannot reach. A process may have any user, and must
+// reach it. So its name is random, in a directory that only the node can list.
 func (f *Files) privateDir(p *workload.Pod, secret bool) (string, error) {
 	outer, mode := filepath.Join(f.cfg.Dirs.Of(p.Key()), "pod.volumes"), fs.FileMode(0o711)
 	if secret {

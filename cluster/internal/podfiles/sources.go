@@ -77,7 +77,10 @@ func (f *Files) readVariables(ctx context.Context, p *workload.Pod) (map[string]
 		}
 		for key, value := range values {
 			if slices.Contains(value, 0) {
-				return nil, &WaitError{"the key " + key + " of " + ref.String(), errors.New("a variable cannot have a NUL")}
+				return nil, &WaitError{
+					"the key " + key + " of " + ref.String(),
+					errors.New("a variable cannot have a NUL"),
+				}
 			}
 			if s.Key == "" {
 				variables[s.Name+key] = string(value)
@@ -140,7 +143,11 @@ func (f *Files) readField(p *workload.Pod, field string, divisor int64, limits m
 		return divideUp(p.Requests[resource], resource, divisor)
 	}
 	field, key, hasKey := strings.Cut(strings.TrimSuffix(field, "']"), "['")
-	if entries, isMap := map[string]map[string]string{"metadata.labels": p.Labels, "metadata.annotations": p.Annotations}[field]; hasKey {
+	entries, isMap := map[string]map[string]string{
+		"metadata.labels":      p.Labels,
+		"metadata.annotations": p.Annotations,
+	}[field]
+	if hasKey {
 		return entries[key]
 	} else if isMap {
 		var lines []string

@@ -22,7 +22,8 @@ type Supplied struct {
 	Data   []byte `json:"data"` // nil: what the file has already, or nothing
 }
 
-// suppliedVolume has a directory of its own, so that Prepare, which comes before the addon, takes no file from a pod that is resumed.
+// suppliedVolume has a directory of its own, so that Prepare, which comes before the addon, takes no file from a pod
+// that is resumed.
 type suppliedVolume struct {
 	dir   string
 	files map[string]file
@@ -35,9 +36,11 @@ func NewContext(ctx context.Context, f *Files) context.Context {
 	return context.WithValue(ctx, contextKey{}, f)
 }
 
-// Supply adds files to the volumes of r, and makes the volumes that it lacks. They are kept as Secrets are. ctx is that of a step. update
-// takes the same files with other data, and does nothing after the pod's Release.
-func Supply(ctx context.Context, r *runner.Running, all []Supplied) (update func(context.Context, []Supplied) error, _ error) {
+// Supply adds files to the volumes of r, and makes the volumes that it lacks. They are kept as Secrets are. ctx is that
+// of a step. update takes the same files with other data, and does nothing after the pod's Release.
+func Supply(
+	ctx context.Context, r *runner.Running, all []Supplied,
+) (update func(context.Context, []Supplied) error, _ error) {
 	f, isStep := ctx.Value(contextKey{}).(*Files)
 	if !isStep {
 		return nil, errors.New("files can be supplied only in a step of a node")
@@ -56,7 +59,8 @@ func Supply(ctx context.Context, r *runner.Running, all []Supplied) (update func
 			i, p.Volumes, r.Pod.Volumes = len(p.Volumes), append(p.Volumes, added), append(r.Pod.Volumes, added)
 		}
 		shown := &r.Pod.Volumes[i] // with Files, runners mount it read-only
-		shown.Files, dirs[s.Volume] = append(slices.Clip(shown.Files), workload.FileSource{Path: s.Path}), filepath.Join(root, s.Volume+".supplied")
+		shown.Files = append(slices.Clip(shown.Files), workload.FileSource{Path: s.Path})
+		dirs[s.Volume] = filepath.Join(root, s.Volume+".supplied")
 	}
 	r.VolumeDirs = dirs
 	followed := f.follow(p, dirs)

@@ -13,12 +13,12 @@ import (
 	"strings"
 )
 
-// dataLink leads to the directory with the present files, and each name at the top leads through it. So one rename changes all files.
-// Programs written for Kubernetes watch this name.
+// dataLink leads to the directory with the present files, and each name at the top leads through it. So one rename
+// changes all files. Programs written for Kubernetes watch this name.
 const dataLink = "..data"
 
-// writeFiles makes a directory have these files and no others. It does nothing if it has them. Wherever it is interrupted, a reader
-// sees the old files or the new.
+// writeFiles makes a directory have these files and no others. It does nothing if it has them. Wherever it is
+// interrupted, a reader sees the old files or the new.
 func writeFiles(dir string, files map[string]file, group *int) error {
 	if err := makeDir(dir, 0o755); err != nil {
 		return err
@@ -49,8 +49,10 @@ func writeFiles(dir string, files map[string]file, group *int) error {
 	}
 	entries, err := fs.ReadDir(root.FS(), ".")
 	for _, entry := range entries {
-		// A runtime makes a directory here for a volume that is mounted within this one. Removing it would undo that mount.
-		if isOurs := strings.HasPrefix(entry.Name(), "..") || entry.Type() == fs.ModeSymlink; isOurs && !wanted[entry.Name()] {
+		// A runtime makes a directory here for a volume that is mounted within this one. Removing it would undo that
+		// mount.
+		isOurs := strings.HasPrefix(entry.Name(), "..") || entry.Type() == fs.ModeSymlink
+		if isOurs && !wanted[entry.Name()] {
 			err = errors.Join(err, root.RemoveAll(entry.Name()))
 		}
 	}
@@ -83,7 +85,8 @@ func writeVersion(root *os.Root, version string, files map[string]file, group *i
 	}
 	for name, f := range files {
 		name = path.Join(version, name)
-		err := cmp.Or(root.MkdirAll(path.Dir(name), 0o755), root.WriteFile(name, f.data, 0o600), root.Chmod(name, fs.FileMode(f.mode)))
+		err := cmp.Or(root.MkdirAll(path.Dir(name), 0o755), root.WriteFile(name, f.data, 0o600),
+			root.Chmod(name, fs.FileMode(f.mode)))
 		for dir := path.Dir(name); dir != version && err == nil; dir = path.Dir(dir) {
 			err = root.Chmod(dir, 0o755)
 		}

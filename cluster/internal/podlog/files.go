@@ -1,9 +1,10 @@
 // Package podlog keeps the logs of a node's pods, and streams them to other nodes.
 //
-// A pod's log is one stream of bytes. Its end is in the file "log", and what came before is in segments named "log.OFFSET", after
-// their place in the stream. A process writes to "log" itself, so that it does not depend on the node process. It cannot be made
-// to reopen the file, so rotation copies the file's beginning to a segment and then cuts it out. Where the file system
-// cannot, it leaves a hole there, and "log-origin" has the offset in the stream at which the file begins.
+// A pod's log is one stream of bytes. Its end is in the file "log", and what came before is in segments named
+// "log.OFFSET", after their place in the stream. A process writes to "log" itself, so that it does not depend on the
+// node process. It cannot be made to reopen the file, so rotation copies the file's beginning to a segment and then
+// cuts it out. Where the file system cannot, it leaves a hole there, and "log-origin" has the offset in the stream at
+// which the file begins.
 package podlog
 
 import (
@@ -28,7 +29,8 @@ import (
 
 const logFile, originFile = "log", "log-origin"
 
-// Logs has the logs that are in use, so that a log's writers and readers share one podLog. It is safe for concurrent use.
+// Logs has the logs that are in use, so that a log's writers and readers share one podLog. It is safe for concurrent
+// use.
 type Logs struct {
 	Root     poddir.Root
 	FileSize int64 // in bytes, at which a file is rotated
@@ -277,15 +279,16 @@ func (l *podLog) Rotate() error {
 
 // rotateLocked, if it marks, also notes the time of what has none.
 func (l *podLog) rotateLocked(marks bool) error {
-	if info, err := l.statFile(); err != nil || info.Size()-l.hole <= l.logs.FileSize && (!marks || l.base+info.Size() == l.markedEnd) {
+	info, err := l.statFile()
+	if err != nil || info.Size()-l.hole <= l.logs.FileSize && (!marks || l.base+info.Size() == l.markedEnd) {
 		return err
 	}
 	defer l.lockFiles()()
 	return l.moveSurplus()
 }
 
-// moveSurplus adds a mark, and moves whole segments out of a file that has outgrown its size. If this process dies between the copy
-// and the cut, the log has those bytes twice.
+// moveSurplus adds a mark, and moves whole segments out of a file that has outgrown its size. If this process dies
+// between the copy and the cut, the log has those bytes twice.
 func (l *podLog) moveSurplus() error {
 	limit, keep := l.logs.FileSize, l.logs.Files-1
 	info, err := l.statFile()
@@ -339,8 +342,8 @@ func (l *podLog) copySegment(s segment) error {
 	return os.Rename(temporary, l.segmentPath(s))
 }
 
-// moveRestToSegment empties the file where its beginning can neither be cut out nor become a hole. What a process writes between the last read and the
-// truncation is lost.
+// moveRestToSegment empties the file where its beginning can neither be cut out nor become a hole. What a process
+// writes between the last read and the truncation is lost.
 func (l *podLog) moveRestToSegment(s *segment) error {
 	f, err := os.OpenFile(l.segmentPath(*s), os.O_WRONLY|os.O_APPEND, 0)
 	if err != nil {
@@ -353,7 +356,8 @@ func (l *podLog) moveRestToSegment(s *segment) error {
 	if err != nil {
 		return err
 	}
-	if err := os.Truncate(l.file.Name(), 0); err != nil { // by name, since Windows does not truncate through a handle that appends
+	if err := os.Truncate(l.file.Name(), 0); err != nil {
+		// By name, since Windows does not truncate through a handle that appends.
 		return err
 	}
 	l.base, l.hole = s.end, 0
@@ -381,8 +385,8 @@ func (l *podLog) bounds() (start, end int64, err error) {
 	return l.start(), l.base + info.Size(), nil
 }
 
-// readFrom reads the first bytes that are kept at or after an offset, and returns them with their own offset. There are none at the
-// end of the stream.
+// readFrom reads the first bytes that are kept at or after an offset, and returns them with their own offset. There are
+// none at the end of the stream.
 func (l *podLog) readFrom(offset int64, buffer []byte) (data []byte, at int64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -111,7 +111,8 @@ func TestRotationByTruncation(t *testing.T) {
 	defer log.Close()
 	log.Write([]byte("again\n"))
 	files, _ := os.ReadDir(log.dir)
-	if got := readWholeLog(t, log); len(files) != 4+1 || len(got) < 300 || !bytes.HasSuffix(append(want, "again\n"...), got) {
+	got := readWholeLog(t, log)
+	if len(files) != 4+1 || len(got) < 300 || !bytes.HasSuffix(append(want, "again\n"...), got) {
 		t.Errorf("%d files have %q", len(files), got)
 	}
 }

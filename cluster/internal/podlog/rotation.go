@@ -5,8 +5,8 @@ import (
 	"path/filepath"
 )
 
-// Rotation is what another process needs to keep a log within its bounds, also while the node process is away. Whoever moves bytes
-// between a log's files, or reads them, holds a lock on the file "log".
+// Rotation is what another process needs to keep a log within its bounds, also while the node process is away. Whoever
+// moves bytes between a log's files, or reads them, holds a lock on the file "log".
 type Rotation struct {
 	Dir      string `json:"dir"`
 	FileSize int64  `json:"fileSize"`
@@ -19,7 +19,8 @@ func (l *podLog) Rotation() Rotation {
 	return Rotation{dir, l.logs.FileSize, l.logs.Files}
 }
 
-// Try notes the time of the last write, and rotates the log if it has outgrown its size. It fails rather than wait for the node process, which may be stalled.
+// Try notes the time of the last write, and rotates the log if it has outgrown its size. It fails rather than wait for
+// the node process, which may be stalled.
 func (r Rotation) Try() error {
 	file, err := os.OpenFile(filepath.Join(r.Dir, logFile), os.O_RDWR|os.O_APPEND, 0)
 	if err != nil {
@@ -52,7 +53,8 @@ func (l *podLog) lockFiles() (unlock func()) {
 	return func() { unlockFile(l.file) }
 }
 
-// mayBeRotated spares the reading of a thousand segments. A rotation adds the next one, unless it has dropped that and all before it.
+// mayBeRotated spares the reading of a thousand segments. A rotation adds the next one, unless it has dropped that and
+// all before it.
 func (l *podLog) mayBeRotated() bool {
 	exists := func(s segment) bool {
 		_, err := os.Lstat(l.segmentPath(s))

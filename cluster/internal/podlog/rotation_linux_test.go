@@ -82,7 +82,8 @@ func TestNodeFindsTheEndAfterAWriterHasDroppedSegments(t *testing.T) {
 				writeAndRotate(t, out, log.Rotation(), line)
 			}
 			start, end, err := log.bounds()
-			if err != nil || end != int64(len(all)) || end-start < 16<<10 || end-start > 28<<10 || !bytes.Equal(readWholeLog(t, log), all[start:]) {
+			if err != nil || end != int64(len(all)) || end-start < 16<<10 || end-start > 28<<10 ||
+				!bytes.Equal(readWholeLog(t, log), all[start:]) {
 				t.Fatalf("round %d: of %d bytes it has %d to %d, or other ones: %v", round, len(all), start, end, err)
 			}
 		}

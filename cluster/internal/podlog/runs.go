@@ -17,7 +17,8 @@ func (l *podLog) lastRun() (start, end int64) {
 	return start, end
 }
 
-// MarkEndOfRun is called when a run has ended by itself. If the mark cannot be written, the previous run's log is an earlier one's.
+// MarkEndOfRun is called when a run has ended by itself. If the mark cannot be written, the previous run's log is an
+// earlier one's.
 func (l *podLog) MarkEndOfRun() {
 	if !l.HasFile() {
 		return

@@ -42,7 +42,14 @@ func (s *Server) Accept(_ string, args json.RawMessage) (func(context.Context, *
 		defer c.SetReadDeadline(time.Now()) //nolint:errcheck // it fails only if the Read has ended too
 		log := s.Logs.openLog(logRef{r.Pod, r.Placement, r.Container}, false)
 		defer log.Close()
-		out := sender{Server: s, conn: c, log: log.podLog, request: r, buffer: make([]byte, 64<<10), lastSent: time.Now()}
+		out := sender{
+			Server:   s,
+			conn:     c,
+			log:      log.podLog,
+			request:  r,
+			buffer:   make([]byte, 64<<10),
+			lastSent: time.Now(),
+		}
 		if err := out.sendLog(ctx); err != nil {
 			return errors.Join(err, c.SendLine(frame{Error: events.Shorten(err.Error())}))
 		}
@@ -67,7 +74,8 @@ type sender struct {
 
 func (s *sender) sendLog(ctx context.Context) error {
 	for first := true; ; first = false {
-		last := !s.request.Follow || s.Ended(s.request) && !s.log.hasWriters() // asked before the read, so that no line can slip in between
+		// Asked before the read, so that no line can slip in between.
+		last := !s.request.Follow || s.Ended(s.request) && !s.log.hasWriters()
 		start, end, err := s.log.bounds()
 		var from int64
 		if s.request.Previous {

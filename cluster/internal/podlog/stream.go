@@ -38,7 +38,8 @@ type Query struct {
 // Validate checks the fields that a user gives. It also makes sure that the key can be a part of a path.
 func (r Query) Validate() error {
 	errs := validation.FieldErrors{Object: "cluster.Node.Logs"}
-	if namespace, name, _ := strings.Cut(r.Pod, "/"); manifest.DNSLabel(namespace) != "" || manifest.DNSSubdomain(name) != "" {
+	namespace, name, _ := strings.Cut(r.Pod, "/")
+	if manifest.DNSLabel(namespace) != "" || manifest.DNSSubdomain(name) != "" {
 		errs.Addf("podKey", "is %q; must be a pod's namespace/name", r.Pod)
 	}
 	if r.Tail < 0 {
@@ -60,13 +61,28 @@ type frame struct {
 	Error string `json:"error,omitempty"`
 }
 
-// Read asks a node for a log. The stream breaks if that node is silent for patience, and ends with ctx. Its Close calls release.
-func Read(ctx context.Context, peers *peer.Endpoint, node string, addr netip.AddrPort, q Query, patience time.Duration, release func()) (io.ReadCloser, error) {
+// Read asks a node for a log. The stream breaks if that node is silent for patience, and ends with ctx. Its Close calls
+// release.
+func Read(
+	ctx context.Context,
+	peers *peer.Endpoint,
+	node string,
+	addr netip.AddrPort,
+	q Query,
+	patience time.Duration,
+	release func(),
+) (io.ReadCloser, error) {
 	c, err := peers.Dial(ctx, node, addr, Request, q)
 	if err != nil {
 		return nil, err
 	}
-	return &stream{conn: c, pod: q.Pod, patience: patience, cause: func() error { return context.Cause(ctx) }, release: release}, nil
+	return &stream{
+		conn:     c,
+		pod:      q.Pod,
+		patience: patience,
+		cause:    func() error { return context.Cause(ctx) },
+		release:  release,
+	}, nil
 }
 
 type stream struct {

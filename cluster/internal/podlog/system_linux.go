@@ -11,7 +11,8 @@ import (
 
 func blockSize(info fs.FileInfo) int64 { return max(int64(info.Sys().(*syscall.Stat_t).Blksize), 1) }
 
-// collapseHead removes a file's first blocks. The kernel holds back appending writers meanwhile. ext4, XFS and F2FS can do this.
+// collapseHead removes a file's first blocks. The kernel holds back appending writers meanwhile. ext4, XFS and F2FS can
+// do this.
 func collapseHead(f *os.File, size int64) error {
 	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_COLLAPSE_RANGE, 0, size)
 }

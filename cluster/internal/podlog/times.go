@@ -14,9 +14,9 @@ import (
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 )
 
-// The times of a log's lines are beside it, since a process writes its bytes as they are. A mark in timesFile has an offset in the
-// stream, and when the last byte before it was written, as two numbers of eight bytes. That time is the file's time of change, so
-// anybody can add a mark, also late.
+// The times of a log's lines are beside it, since a process writes its bytes as they are. A mark in timesFile has an
+// offset in the stream, and when the last byte before it was written, as two numbers of eight bytes. That time is the
+// file's time of change, so anybody can add a mark, also late.
 const (
 	timesFile = "pod.log-times"
 	markBytes = 16
@@ -58,7 +58,8 @@ func (l *podLog) addMark(log fs.FileInfo) error {
 		at, err = 0, f.Truncate(0)
 	}
 	if err == nil && decodeMark(b[:]).end != end {
-		_, err = f.WriteAt(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(end)), uint64(log.ModTime().UnixNano())), at)
+		_, err = f.WriteAt(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(end)),
+			uint64(log.ModTime().UnixNano())), at)
 	}
 	if err = errors.Join(err, f.Close()); err == nil && at >= l.logs.FileSize/4 {
 		return l.thinMarks()
@@ -66,7 +67,8 @@ func (l *podLog) addMark(log fs.FileInfo) error {
 	return err
 }
 
-// thinMarks drops the marks of what has been rotated away and, if that frees less than half, every second one of the others.
+// thinMarks drops the marks of what has been rotated away and, if that frees less than half, every second one of the
+// others.
 func (l *podLog) thinMarks() error {
 	path := filepath.Join(l.dir, timesFile)
 	data, err := os.ReadFile(path)

@@ -40,7 +40,8 @@ func TestLinesKeepTheirTimesAcrossRotations(t *testing.T) {
 	lines := strings.Split(strings.TrimSuffix(string(s.stampLines(all)), "\n"), "\n")[1:]
 	for i, line := range lines {
 		second := 500 - len(lines) + i
-		if want := fmt.Sprintf("1970-01-01T00:%02d:%02d.000000000Z %d ", second/60, second%60, second); !strings.HasPrefix(line, want) || len(lines) < 15 {
+		want := fmt.Sprintf("1970-01-01T00:%02d:%02d.000000000Z %d ", second/60, second%60, second)
+		if !strings.HasPrefix(line, want) || len(lines) < 15 {
 			t.Errorf("line %d of %d is %.40q; want %q", i, len(lines), line, want)
 		}
 	}

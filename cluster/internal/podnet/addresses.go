@@ -16,9 +16,9 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// Addresses hands out the node's addresses to its pods or, if they share the node's address, its ports. A slot is the last bits
-// of an address, the same in both families, or a port. Slots are used in turn, and a used one is given again only when all nodes
-// know that it was freed: until then one of them would take the new pod for the old one.
+// Addresses hands out the node's addresses to its pods or, if they share the node's address, its ports. A slot is the
+// last bits of an address, the same in both families, or a port. Slots are used in turn, and a used one is given again
+// only when all nodes know that it was freed: until then one of them would take the new pod for the old one.
 type Addresses struct {
 	cfg         *Config
 	prefixes    []netip.Prefix
@@ -33,8 +33,8 @@ type Addresses struct {
 // errNoAddress means that every slot has a pod.
 var errNoAddress = errors.New("cluster: the node has no free address or port")
 
-// AddressesPerNode returns how many pods can have an address of their own on one node, or 0 if they share the node's. It leaves
-// out the first address of a prefix, the second, which is the node's, and the last.
+// AddressesPerNode returns how many pods can have an address of their own on one node, or 0 if they share the node's.
+// It leaves out the first address of a prefix, the second, which is the node's, and the last.
 func AddressesPerNode(p state.PodNetwork) int { return max(1<<p.NodeBits-3, 0) }
 
 func newAddresses(cfg *Config, prefixes []netip.Prefix) *Addresses {
@@ -46,7 +46,8 @@ func newAddresses(cfg *Config, prefixes []netip.Prefix) *Addresses {
 	if network.Mode == state.SharedAddress {
 		a.first, a.last = int(network.Ports[0]), int(network.Ports[1])
 	}
-	a.next = a.first + rand.IntN(a.last-a.first+1) // so that a restart does not begin with the slots that were just freed
+	// So that a restart does not begin with the slots that were just freed.
+	a.next = a.first + rand.IntN(a.last-a.first+1)
 	return a
 }
 
@@ -101,8 +102,8 @@ func (a *Addresses) Free(key string, s workload.PodStatus, rev uint64) {
 	}
 }
 
-// Assign returns the Addrs and Ports for a new pod. One with HostNetwork gets the machine's, except in the loopback network, all of
-// which is the machine's.
+// Assign returns the Addrs and Ports for a new pod. One with HostNetwork gets the machine's, except in the loopback
+// network, all of which is the machine's.
 func (a *Addresses) Assign(ctx context.Context, p *workload.Pod) (s workload.PodStatus, err error) {
 	if a.cfg.Mode == state.Namespaces && p.HostNetwork {
 		return workload.PodStatus{Addrs: a.cfg.MachineAddrs()}, nil
@@ -117,7 +118,9 @@ func (a *Addresses) Assign(ctx context.Context, p *workload.Pod) (s workload.Pod
 	s.Addrs = a.cfg.MachineAddrs()
 	for _, port := range p.Ports {
 		number := port.Port
-		if !p.HostNetwork && !slices.ContainsFunc(p.HostPorts, func(h scheduler.HostPort) bool { return h.Port == port.Port }) {
+		if !p.HostNetwork && !slices.ContainsFunc(p.HostPorts, func(h scheduler.HostPort) bool {
+			return h.Port == port.Port
+		}) {
 			number, err = a.takePort(ctx, p.Key(), s.Addrs[0], port.Protocol)
 			if err != nil {
 				a.Free(p.Key(), s, 0)
@@ -130,7 +133,9 @@ func (a *Addresses) Assign(ctx context.Context, p *workload.Pod) (s workload.Pod
 }
 
 // takePort skips the ports that other programs have.
-func (a *Addresses) takePort(ctx context.Context, key string, addr netip.Addr, protocol clusterparts.Protocol) (uint16, error) {
+func (a *Addresses) takePort(
+	ctx context.Context, key string, addr netip.Addr, protocol clusterparts.Protocol,
+) (uint16, error) {
 	var busy error
 	for range a.last - a.first + 1 {
 		slot, err := a.takeSlot(ctx, key)
@@ -146,7 +151,9 @@ func (a *Addresses) takePort(ctx context.Context, key string, addr netip.Addr, p
 	return 0, fmt.Errorf("%w: %w", errNoAddress, busy)
 }
 
-func tryListening(ctx context.Context, network clusterparts.Network, at netip.AddrPort, protocol clusterparts.Protocol) error {
+func tryListening(
+	ctx context.Context, network clusterparts.Network, at netip.AddrPort, protocol clusterparts.Protocol,
+) error {
 	if protocol == clusterparts.UDP {
 		c, err := network.ListenPacket(ctx, "udp", at.String())
 		if err != nil {

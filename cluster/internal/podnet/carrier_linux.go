@@ -17,8 +17,11 @@ func carriedNode(name string, node knownNode) CarriedNode {
 	return CarriedNode{name, node.Worker, node.Up, node.Addrs, node.Prefixes, node.Announcement}
 }
 
-// routeThroughCarrier needs one route for each family, since the carrier knows the nodes. Without its link they lead nowhere.
-func (p *podNamespaces) routeThroughCarrier(c *rtnetlink.Conn, addrs []rtnetlink.Addr, want map[netip.Prefix]routeTarget) error {
+// routeThroughCarrier needs one route for each family, since the carrier knows the nodes. Without its link they lead
+// nowhere.
+func (p *podNamespaces) routeThroughCarrier(
+	c *rtnetlink.Conn, addrs []rtnetlink.Addr, want map[netip.Prefix]routeTarget,
+) error {
 	var standIn string
 	for _, name := range p.listStandIns() {
 		if standIn == "" && p.nodes[name].Announcement != "" {
@@ -54,8 +57,8 @@ func (p *podNamespaces) routeThroughCarrier(c *rtnetlink.Conn, addrs []rtnetlink
 	return nil
 }
 
-// planCarrierRules keeps the packets between pods off all other links, whatever becomes of the routes. From outside, the addresses
-// of pods and services get only answers. Through the carrier, other nodes reach only the pod network.
+// planCarrierRules keeps the packets between pods off all other links, whatever becomes of the routes. From outside,
+// the addresses of pods and services get only answers. Through the carrier, other nodes reach only the pod network.
 func planCarrierRules(plan *nft.Plan, network *state.PodNetwork) {
 	const priorityUntranslated = -150 // after connection tracking, before any address is translated
 	in := nft.Chain{Name: "plain-in", Type: nft.Filter, Hook: nft.Prerouting, Priority: priorityUntranslated}
@@ -70,7 +73,8 @@ func planCarrierRules(plan *nft.Plan, network *state.PodNetwork) {
 	for _, pods := range network.Pods {
 		f := nft.FamilyOf(pods.Addr())
 		inside = append(inside, hostPrefix(ResolverAddr(pods.Addr())))
-		add(&sources, "machine"+f.Suffix, matchLink(nft.OIfName, CarrierLink), f.Match(), comparePrefix(f.SrcAddr, nft.Ne, pods), []nft.Expr{nft.Masquerade})
+		add(&sources, "machine"+f.Suffix, matchLink(nft.OIfName, CarrierLink), f.Match(),
+			comparePrefix(f.SrcAddr, nft.Ne, pods), []nft.Expr{nft.Masquerade})
 	}
 	goesTo := func(prefix netip.Prefix) []nft.Expr {
 		f := nft.FamilyOf(prefix.Addr())

@@ -13,9 +13,9 @@ import (
 	"github.com/clusterparts/clusterparts/internal/rtnetlink"
 )
 
-// Forwarding is one switch for the whole machine. Where the node is the one to turn it on, it lets only its own traffic pass, so
-// that the machine does not become a router between its networks. The alias of nodeLink records that for the next node process,
-// and a reboot clears both.
+// Forwarding is one switch for the whole machine. Where the node is the one to turn it on, it lets only its own traffic
+// pass, so that the machine does not become a router between its networks. The alias of nodeLink records that for the
+// next node process, and a reboot clears both.
 
 var (
 	forwardingPaths = [2]string{"/proc/sys/net/ipv4/ip_forward", "/proc/sys/net/ipv6/conf/all/forwarding"}
@@ -82,7 +82,8 @@ func (p *podNamespaces) enableForwarding(off guardedFamilies) error {
 	}
 	return p.machine.Do(func() (err error) {
 		if off[nft.IPv6.Index] {
-			// A router ignores router advertisements unless accept_ra is 2, and the machine would lose its default route.
+			// A router ignores router advertisements unless accept_ra is 2, and the machine would lose its default
+			// route.
 			paths, _ := filepath.Glob("/proc/sys/net/ipv6/conf/*/accept_ra")
 			for _, path := range paths {
 				if name := filepath.Base(filepath.Dir(path)); name != "all" && name != "default" && !isOwnLink(name) {
@@ -99,8 +100,8 @@ func (p *podNamespaces) enableForwarding(off guardedFamilies) error {
 	})
 }
 
-// restoreForwarding turns off what a node has turned on, unless containers or virtual machines may have come to rely on it. It runs
-// on a thread of the machine.
+// restoreForwarding turns off what a node has turned on, unless containers or virtual machines may have come to rely on
+// it. It runs on a thread of the machine.
 func restoreForwarding(links []rtnetlink.Link) (err error) {
 	i := slices.IndexFunc(links, func(l rtnetlink.Link) bool { return l.Name == nodeLink })
 	if i < 0 || slices.ContainsFunc(listBridges(links), func(b bridge) bool { return b.inner }) {
@@ -114,8 +115,8 @@ func restoreForwarding(links []rtnetlink.Link) (err error) {
 	return err
 }
 
-// bridge is inner if only containers and virtual machines are on it. Their program, such as Docker, finds forwarding on and
-// brings rules of its own.
+// bridge is inner if only containers and virtual machines are on it. Their program, such as Docker, finds forwarding on
+// and brings rules of its own.
 type bridge struct {
 	name  string
 	inner bool
@@ -161,7 +162,10 @@ func planForwardingGuard(podRanges []netip.Prefix, guarded guardedFamilies, brid
 	for _, pods := range podRanges {
 		if f := nft.FamilyOf(pods.Addr()); guarded[f.Index] {
 			accept("to-pod"+f.Suffix, f.Match(), comparePrefix(f.DstAddr, nft.Eq, pods))
-			chain.Rules = append(chain.Rules, nft.Rule{ID: "other" + f.Suffix, Exprs: append(f.Match(), nft.Count, nft.Drop)})
+			chain.Rules = append(chain.Rules, nft.Rule{
+				ID:    "other" + f.Suffix,
+				Exprs: append(f.Match(), nft.Count, nft.Drop),
+			})
 		}
 	}
 	return chain

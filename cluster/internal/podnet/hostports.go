@@ -19,9 +19,14 @@ type hostPort struct {
 	port  uint16
 }
 
-var protocolNumbers = map[clusterparts.Protocol]uint8{clusterparts.TCP: nft.ProtoTCP, clusterparts.UDP: nft.ProtoUDP, clusterparts.SCTP: nft.ProtoSCTP}
+var protocolNumbers = map[clusterparts.Protocol]uint8{
+	clusterparts.TCP:  nft.ProtoTCP,
+	clusterparts.UDP:  nft.ProtoUDP,
+	clusterparts.SCTP: nft.ProtoSCTP,
+}
 
-// SetPod notes the host ports of a pod, which may be on any node, or nil if it is gone. They are forwarded from the next Sync on.
+// SetPod notes the host ports of a pod, which may be on any node, or nil if it is gone. They are forwarded from the
+// next Sync on.
 func (n *Network) SetPod(key string, p *workload.Pod) {
 	if n.namespaces == nil {
 		return
@@ -33,7 +38,8 @@ func (n *Network) SetPod(key string, p *workload.Pod) {
 	n.namespaces.setHostPorts(key, ports)
 }
 
-// listHostPorts returns those that are also among the pod's Ports or PortMappings; the others only keep pods apart. The node keeps its own ports.
+// listHostPorts returns those that are also among the pod's Ports or PortMappings; the others only keep pods apart. The
+// node keeps its own ports.
 func listHostPorts(p *workload.Pod, own ...uint16) (ports []hostPort) {
 	for _, addr := range p.Status.Addrs {
 		for _, h := range p.HostPorts {
@@ -41,7 +47,8 @@ func listHostPorts(p *workload.Pod, own ...uint16) (ports []hostPort) {
 			if at.IsUnspecified() {
 				at = netip.Addr{}
 			}
-			if to := findTarget(p, h.Port, protocol); to != 0 && !slices.Contains(own, h.Port) && (!at.IsValid() || at.Is4() == addr.Is4()) {
+			to := findTarget(p, h.Port, protocol)
+			if to != 0 && !slices.Contains(own, h.Port) && (!at.IsValid() || at.Is4() == addr.Is4()) {
 				ports = append(ports, hostPort{addr, to, at, protocolNumbers[protocol], h.Port})
 			}
 		}

@@ -11,10 +11,12 @@ import (
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
-// relayLoopbackPorts serves the host ports that name a loopback address, which the kernel's rules leave out. The proxy logs a port
-// that is taken, and keeps trying it. The caller holds kernelMu.
+// relayLoopbackPorts serves the host ports that name a loopback address, which the kernel's rules leave out. The proxy
+// logs a port that is taken, and keeps trying it. The caller holds kernelMu.
 func (p *podNamespaces) relayLoopbackPorts(all []hostPort) (err error) {
-	ports := slices.DeleteFunc(slices.Clone(all), func(h hostPort) bool { return !h.at.IsLoopback() || h.proto == nft.ProtoSCTP })
+	ports := slices.DeleteFunc(slices.Clone(all), func(h hostPort) bool {
+		return !h.at.IsLoopback() || h.proto == nft.ProtoSCTP
+	})
 	if slices.Equal(ports, p.relayed) {
 		return nil
 	}

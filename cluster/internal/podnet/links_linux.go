@@ -16,9 +16,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A pod has one end of a veth as its eth0. The machine's end is named after the pod's first address, and once it is ready it has
-// all of them as its alias. Nothing but the pod itself and the node process keeps the namespace alive, so the kernel removes
-// namespace, link and routes when both have ended, however they did.
+// A pod has one end of a veth as its eth0. The machine's end is named after the pod's first address, and once it is
+// ready it has all of them as its alias. Nothing but the pod itself and the node process keeps the namespace alive, so
+// the kernel removes namespace, link and routes when both have ended, however they did.
 const (
 	podLinkPrefix = "cpod"
 	podInterface  = "eth0"
@@ -81,7 +81,8 @@ func (p *podNamespaces) attachPod(addrs []netip.Addr, mayRun bool) (ns *netns.NS
 	return ns, nil
 }
 
-// adoptNamespace returns the namespace at the other end of the pod's link, or nil if no process is in it or has it open.
+// adoptNamespace returns the namespace at the other end of the pod's link, or nil if no process is in it or has it
+// open.
 func (p *podNamespaces) adoptNamespace(addrs []netip.Addr) (*netns.NS, error) {
 	var link rtnetlink.Link
 	err := p.machine.WithRouteSocket(func(c *rtnetlink.Conn) (err error) {
@@ -122,8 +123,14 @@ func (p *podNamespaces) adoptNamespace(addrs []netip.Addr) (*netns.NS, error) {
 // connectPod returns when the pod's first packet will pass. The caller holds kernelMu.
 func (p *podNamespaces) connectPod(pod attachedPod) error {
 	name, b := podLinkName(pod.addrs), pod.addrs[0].As16()
-	veth := rtnetlink.Veth{Name: name, PeerName: podInterface, MTU: p.mtu, HardwareAddr: append([]byte{0x02, 0x63}, b[12:]...)}
-	// The caller's descriptor may be closed meanwhile, and its number given to another file; a thread in the namespace cannot err.
+	veth := rtnetlink.Veth{
+		Name:         name,
+		PeerName:     podInterface,
+		MTU:          p.mtu,
+		HardwareAddr: append([]byte{0x02, 0x63}, b[12:]...),
+	}
+	// The caller's descriptor may be closed meanwhile, and its number given to another file; a thread in the namespace
+	// cannot err.
 	err := pod.ns.Do(func() error {
 		veth.PeerThread = unix.Gettid()
 		return p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { return c.AddVeth(veth) })
@@ -163,8 +170,13 @@ func configurePodInterface(c *rtnetlink.Conn, addrs []netip.Addr) error {
 		return err
 	}
 	for _, addr := range addrs {
-		// Nobody is asked for the gateway's hardware address. Without one, each peer would take an entry in the neighbour table.
-		route := rtnetlink.Route{Link: link.Index, Dst: netip.PrefixFrom(addr, 0).Masked(), Gateway: netip.MustParseAddr("fe80::1")}
+		// Nobody is asked for the gateway's hardware address. Without one, each peer would take an entry in the
+		// neighbour table.
+		route := rtnetlink.Route{
+			Link:    link.Index,
+			Dst:     netip.PrefixFrom(addr, 0).Masked(),
+			Gateway: netip.MustParseAddr("fe80::1"),
+		}
 		if addr.Is4() {
 			route.Gateway, route.OnLink = ResolverAddr(addr), true
 		}
@@ -203,8 +215,8 @@ func awaitKernel(what string, ready func() (bool, error)) error {
 	}
 }
 
-// detachPod removes the link of a pod that has stopped, and its flows: the rules let established ones pass, also to the next pod
-// with that address.
+// detachPod removes the link of a pod that has stopped, and its flows: the rules let established ones pass, also to the
+// next pod with that address.
 func (p *podNamespaces) detachPod(addrs []netip.Addr) error {
 	name := podLinkName(addrs)
 	p.kernelMu.Lock()

@@ -20,12 +20,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// nodeLink holds the node's own addresses in the pod network, and the routes to the virtual IPs. It is a veth with both ends on the
-// machine: lo would turn IPv6 routes into rejections, and a dummy needs another module.
+// nodeLink holds the node's own addresses in the pod network, and the routes to the virtual IPs. It is a veth with both
+// ends on the machine: lo would turn IPv6 routes into rejections, and a dummy needs another module.
 const nodeLink = "cpnode"
 
-// podNamespaces is the pod network of a machine in Namespaces mode. All that it has made can be read back from the kernel, so it
-// needs no files, and the next node process takes over where this one stopped.
+// podNamespaces is the pod network of a machine in Namespaces mode. All that it has made can be read back from the
+// kernel, so it needs no files, and the next node process takes over where this one stopped.
 type podNamespaces struct {
 	network  *state.PodNetwork
 	carrier  *Carrier
@@ -71,9 +71,18 @@ func openPodNamespaces(cfg *Config, ownResolver bool) (*podNamespaces, error) {
 		return nil, err
 	}
 	p := &podNamespaces{
-		network: network, carrier: &cfg.carrier, nodeName: cfg.Node, nodeAddr: cfg.NodeAddr, log: log, drifted: make(chan struct{}, 1),
-		attached: map[string]attachedPod{}, nodes: map[string]knownNode{}, hostPorts: map[string][]hostPort{},
-		noted: map[string]knownNode{}, pending: map[string]knownNode{}, complaints: map[unroutedNode]bool{},
+		network:    network,
+		carrier:    &cfg.carrier,
+		nodeName:   cfg.Node,
+		nodeAddr:   cfg.NodeAddr,
+		log:        log,
+		drifted:    make(chan struct{}, 1),
+		attached:   map[string]attachedPod{},
+		nodes:      map[string]knownNode{},
+		hostPorts:  map[string][]hostPort{},
+		noted:      map[string]knownNode{},
+		pending:    map[string]knownNode{},
+		complaints: map[unroutedNode]bool{},
 	}
 	var err error
 	p.machine, err = openMachine(network.NetNS)
@@ -81,7 +90,12 @@ func openPodNamespaces(cfg *Config, ownResolver bool) (*podNamespaces, error) {
 		return nil, err
 	}
 	p.rules, err = nft.OpenOwner(nft.OwnerConfig{
-		Component: "cluster", NetNS: p.machine.Path(), Table: podRulesTable, Trial: planPodRules(network, &podRules{}), Conntrack: true, Logger: log,
+		Component: "cluster",
+		NetNS:     p.machine.Path(),
+		Table:     podRulesTable,
+		Trial:     planPodRules(network, &podRules{}),
+		Conntrack: true,
+		Logger:    log,
 	})
 	if err != nil {
 		return nil, errors.Join(err, p.machine.Close())
@@ -121,10 +135,16 @@ func (p *podNamespaces) prepareMachine(noRules, ownResolver bool) error {
 		return err
 	}
 	off, err := p.findForwardingOff()
-	if err != nil || off == (guardedFamilies{}) { // the rules of the previous node process stay until all nodes are known
+	if err != nil || off == (guardedFamilies{}) {
+		// The rules of the previous node process stay until all nodes are known.
 		return err
 	}
-	if err := p.updatePodRules(&podRules{carried: hasLink(links, CarrierLink), guarded: p.guarded, bridges: listBridges(links)}); err != nil {
+	err = p.updatePodRules(&podRules{
+		carried: hasLink(links, CarrierLink),
+		guarded: p.guarded,
+		bridges: listBridges(links),
+	})
+	if err != nil {
 		return err
 	}
 	return p.enableForwarding(off)
@@ -205,7 +225,8 @@ func isOwnLink(name string) bool { return strings.HasPrefix(name, nodeLink) || i
 // siblingAddrs returns the other addresses of the interface that has addr, if they are lasting and not link-local.
 func (p *podNamespaces) siblingAddrs(addr netip.Addr) (siblings []netip.Addr) {
 	var all []rtnetlink.Addr
-	_ = p.machine.WithRouteSocket(func(c *rtnetlink.Conn) (err error) { // without them the node is named as lacking a family
+	_ = p.machine.WithRouteSocket(func(c *rtnetlink.Conn) (err error) {
+		// Without them the node is named as lacking a family.
 		all, err = listAddrs(c)
 		return err
 	})

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The routes of the pod network are those of the main table with this protocol, which no routing daemon has registered: "ip route
-// show proto 121" lists them. Their metric is so high that anybody else's route to the same prefix wins.
+// The routes of the pod network are those of the main table with this protocol, which no routing daemon has registered:
+// "ip route show proto 121" lists them. Their metric is so high that anybody else's route to the same prefix wins.
 const (
 	ownRouteProtocol = 121
 	ownRouteMetric   = 2000
@@ -37,21 +37,24 @@ func ignoreErrno(err error, harmless ...unix.Errno) error {
 	return err
 }
 
-// raiseLink brings an end of a veth up, without neighbour discovery and without a link-local address, which no policy would cover.
-// Such a link sends to its own hardware address, so both ends need the same.
+// raiseLink brings an end of a veth up, without neighbour discovery and without a link-local address, which no policy
+// would cover. Such a link sends to its own hardware address, so both ends need the same.
 func raiseLink(c *rtnetlink.Conn, name string) error {
 	link, err := c.Link(name)
 	if err != nil {
 		return err
 	}
 	withoutIPv6 := []unix.Errno{unix.EAFNOSUPPORT, unix.EOPNOTSUPP}
-	if err := errors.Join(c.SetLinkFlag(link.Index, unix.IFF_NOARP, true), ignoreErrno(c.OmitLinkLocalAddr(link.Index), withoutIPv6...)); err != nil {
+	err = errors.Join(c.SetLinkFlag(link.Index, unix.IFF_NOARP, true),
+		ignoreErrno(c.OmitLinkLocalAddr(link.Index), withoutIPv6...))
+	if err != nil {
 		return err
 	}
 	return c.SetLinkFlag(link.Index, unix.IFF_UP, true)
 }
 
-// removeLink uses a socket of its own, since the kernel takes tens of milliseconds to answer. A missing link is no error.
+// removeLink uses a socket of its own, since the kernel takes tens of milliseconds to answer. A missing link is no
+// error.
 func removeLink(ns *netns.NS, name string) error {
 	return ns.Do(func() error {
 		c, err := rtnetlink.Dial("")
@@ -83,13 +86,16 @@ func listAddrs(c *rtnetlink.Conn) ([]rtnetlink.Addr, error) {
 
 func listOwnRoutes(c *rtnetlink.Conn) (own []rtnetlink.Route, err error) {
 	for _, family := range []rtnetlink.Family{rtnetlink.IPv4, rtnetlink.IPv6} {
-		routes, listErr := listCompletely(func() ([]rtnetlink.Route, bool, error) { return c.Routes(family, 0, ownRouteProtocol) })
+		routes, listErr := listCompletely(func() ([]rtnetlink.Route, bool, error) {
+			return c.Routes(family, 0, ownRouteProtocol)
+		})
 		own, err = append(own, routes...), errors.Join(err, listErr)
 	}
 	return slices.DeleteFunc(own, func(r rtnetlink.Route) bool { return !r.Main }), err
 }
 
-// routeTarget is where a route leads: through a gateway, to a link, with both through a tunnel, or with neither nowhere.
+// routeTarget is where a route leads: through a gateway, to a link, with both through a tunnel, or with neither
+// nowhere.
 type routeTarget struct {
 	gateway netip.Addr
 	link    uint32
@@ -111,7 +117,14 @@ func replaceRoute(c *rtnetlink.Conn, dst netip.Prefix, to routeTarget) error {
 }
 
 func ownRoute(dst netip.Prefix, to routeTarget) rtnetlink.Route {
-	r := rtnetlink.Route{Type: rtnetlink.Unicast, Dst: dst, Gateway: to.gateway, Link: to.link, Protocol: ownRouteProtocol, Metric: ownRouteMetric}
+	r := rtnetlink.Route{
+		Type:     rtnetlink.Unicast,
+		Dst:      dst,
+		Gateway:  to.gateway,
+		Link:     to.link,
+		Protocol: ownRouteProtocol,
+		Metric:   ownRouteMetric,
+	}
 	r.Tunnel, r.OnLink = to.tunnel, to.tunnel.Dst.IsValid() && to.gateway.Is4()
 	if to == (routeTarget{}) {
 		r.Type = unix.RTN_UNREACHABLE

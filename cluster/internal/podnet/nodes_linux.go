@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// layout is what a full reconciliation has found. With it the way to a node depends on no other node, so the change of a worker
-// needs no listing of the kernel.
+// layout is what a full reconciliation has found. With it the way to a node depends on no other node, so the change of
+// a worker needs no listing of the kernel.
 type layout struct {
 	self     knownNode
 	networks []netip.Prefix // the machine's addresses with their networks
@@ -37,19 +37,29 @@ type unroutedNode struct {
 }
 
 func newRoutePlan() routePlan {
-	return routePlan{map[netip.Prefix]routeTarget{}, map[netip.Prefix]string{}, map[netip.Addr][6]byte{}, map[unroutedNode]bool{}}
+	return routePlan{
+		map[netip.Prefix]routeTarget{},
+		map[netip.Prefix]string{},
+		map[netip.Addr][6]byte{},
+		map[unroutedNode]bool{},
+	}
 }
 
 func (p *podNamespaces) planRoutesTo(plan routePlan, l *layout, name string, node knownNode) {
 	t, isTunnelled := planTunnel(l.self, node, l.networks)
 	for _, prefix := range node.Prefixes {
 		switch gateway := addrInFamily(node.Addrs, prefix.Addr().Is4()); {
-		case name == p.nodeName: // unreachable, or packets for unused addresses would go to and fro between here and the router
+		case name == p.nodeName:
+			// Unreachable, or packets for unused addresses would go to and fro between here and the router.
 			plan.routes[prefix] = routeTarget{}
 		case p.carrier.exists():
 		case isTunnelled && l.vxlan != 0:
 			gateway = tunnelGateway(name, prefix)
-			plan.routes[prefix] = routeTarget{gateway, l.vxlan, rtnetlink.Tunnel{ID: tunnelVNI, Src: t.local, Dst: t.remote}}
+			plan.routes[prefix] = routeTarget{
+				gateway,
+				l.vxlan,
+				rtnetlink.Tunnel{ID: tunnelVNI, Src: t.local, Dst: t.remote},
+			}
 			plan.neighbours[gateway] = tunnelMAC(name)
 		case !gateway.IsValid():
 			plan.unrouted[unroutedNode{name, prefix, "it has no address of that family"}] = true
@@ -59,8 +69,8 @@ func (p *podNamespaces) planRoutesTo(plan routePlan, l *layout, name string, nod
 	}
 }
 
-// countAddrs adds a node's addresses to the sets of the rules, or with -1 takes them out. Another worker's are never direct: by
-// claiming an address it could turn off the translation that the packets to that address need.
+// countAddrs adds a node's addresses to the sets of the rules, or with -1 takes them out. Another worker's are never
+// direct: by claiming an address it could turn off the translation that the packets to that address need.
 func (p *podNamespaces) countAddrs(l *layout, name string, node knownNode, delta int) {
 	_, isTunnelled := planTunnel(l.self, node, l.networks)
 	switch isOther := name != p.nodeName; {
@@ -113,9 +123,15 @@ func (p *podNamespaces) changeRoutes(c *rtnetlink.Conn, have []rtnetlink.Route, 
 	for dst, to := range want.routes {
 		switch refusal := replaceRoute(c, dst, to); {
 		case refusal == nil:
-		case want.owners[dst] != "" && ignoreErrno(refusal, unix.ENETUNREACH, unix.EHOSTUNREACH, unix.ENETDOWN, unix.EINVAL, unix.EACCES) == nil:
-			want.unrouted[unroutedNode{want.owners[dst], dst, fmt.Sprint(to.gateway, " is not on a link of this machine")}] = true
-		case ignoreErrno(refusal, unix.ENETUNREACH, unix.EHOSTUNREACH, unix.ENODEV, unix.ENETDOWN) != nil: // otherwise the link is going, which causes another round
+		case want.owners[dst] != "" &&
+			ignoreErrno(refusal, unix.ENETUNREACH, unix.EHOSTUNREACH, unix.ENETDOWN, unix.EINVAL, unix.EACCES) == nil:
+			want.unrouted[unroutedNode{
+				want.owners[dst],
+				dst,
+				fmt.Sprint(to.gateway, " is not on a link of this machine"),
+			}] = true
+		case ignoreErrno(refusal, unix.ENETUNREACH, unix.EHOSTUNREACH, unix.ENODEV, unix.ENETDOWN) != nil:
+			// Otherwise the link is going, which causes another round.
 			err = errors.Join(err, fmt.Errorf("routing %v: %w", dst, refusal))
 		}
 	}
@@ -129,7 +145,8 @@ func (p *podNamespaces) changeRoutes(c *rtnetlink.Conn, have []rtnetlink.Route, 
 	return err
 }
 
-// addrSet counts the nodes that have each address, and keeps the elements for the rules sorted. The zero value is empty.
+// addrSet counts the nodes that have each address, and keeps the elements for the rules sorted. The zero value is
+// empty.
 type addrSet struct {
 	counts   map[netip.Addr]int
 	touched  [2][]netip.Addr // since elements was made; by nft.IPFamily.Index
@@ -157,7 +174,9 @@ func (s *addrSet) inFamily(name string, f *nft.IPFamily) nft.Set {
 		merged := make([]nft.Element, 0, len(rest)+len(touched))
 		for _, addr := range slices.Compact(touched) {
 			key := string(nft.Bytes(nil).Addr(addr))
-			i, found := slices.BinarySearchFunc(rest, key, func(e nft.Element, key string) int { return strings.Compare(e.Key, key) })
+			i, found := slices.BinarySearchFunc(rest, key, func(e nft.Element, key string) int {
+				return strings.Compare(e.Key, key)
+			})
 			merged, rest = append(merged, rest[:i]...), rest[i:]
 			if found {
 				rest = rest[1:]

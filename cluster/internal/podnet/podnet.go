@@ -1,6 +1,7 @@
-// Package podnet connects a node's pods, in each of the network modes: their addresses (addresses.go), their sockets (sockets.go),
-// their resolver (resolver.go) and, for Namespaces, their links (links_linux.go) and the way to other nodes' pods (routes_linux.go,
-// nodes_linux.go, vxlan*.go, carrier*.go). problems.go finds what keeps traffic from them.
+// Package podnet connects a node's pods, in each of the network modes: their addresses (addresses.go), their sockets
+// (sockets.go), their resolver (resolver.go) and, for Namespaces, their links (links_linux.go) and the way to other
+// nodes' pods (routes_linux.go, nodes_linux.go, vxlan*.go, carrier*.go). problems.go finds what keeps traffic from
+// them.
 package podnet
 
 import (
@@ -47,7 +48,8 @@ type Barrier interface {
 // Table is a table of nftables in a network namespace.
 type Table struct{ NetNS, Name string }
 
-// Network is the pod network of one node. Its methods do what the mode needs, which may be nothing. It is safe for concurrent use.
+// Network is the pod network of one node. Its methods do what the mode needs, which may be nothing. It is safe for
+// concurrent use.
 type Network struct {
 	cfg         Config
 	namespaces  *podNamespaces // nil unless the mode is Namespaces
@@ -76,7 +78,8 @@ type knownNode struct {
 
 // sameWay reports whether both are reached in the same way.
 func (k knownNode) sameWay(o knownNode) bool {
-	return slices.Equal(k.Prefixes, o.Prefixes) && slices.Equal(k.Addrs, o.Addrs) && k.VXLAN == o.VXLAN && k.Worker == o.Worker && k.Announcement == o.Announcement
+	return slices.Equal(k.Prefixes, o.Prefixes) && slices.Equal(k.Addrs, o.Addrs) && k.VXLAN == o.VXLAN &&
+		k.Worker == o.Worker && k.Announcement == o.Announcement
 }
 
 // Open prepares the machine for pods.
@@ -89,7 +92,9 @@ func Open(cfg Config) (_ *Network, err error) {
 		return n, nil
 	}
 	n.resolvers = findResolvers(cfg.DNSListen, cfg.Pods)
-	ownResolver := !slices.ContainsFunc(cfg.Pods, func(pods netip.Prefix) bool { return !slices.Contains(n.resolvers, ResolverAddr(pods.Addr())) })
+	ownResolver := !slices.ContainsFunc(cfg.Pods, func(pods netip.Prefix) bool {
+		return !slices.Contains(n.resolvers, ResolverAddr(pods.Addr()))
+	})
 	n.namespaces, err = openPodNamespaces(&n.cfg, ownResolver)
 	if err == nil {
 		if err = n.writeResolvConf(); err != nil {
@@ -114,8 +119,8 @@ func (n *Network) Close() error {
 	return err
 }
 
-// Remove takes links, routes and rules out of the kernel, after Close. It turns forwarding off if a node has turned it on, unless
-// the machine has containers or virtual machines that may have come to rely on it.
+// Remove takes links, routes and rules out of the kernel, after Close. It turns forwarding off if a node has turned it
+// on, unless the machine has containers or virtual machines that may have come to rely on it.
 func (n *Network) Remove() error {
 	if n.namespaces == nil {
 		return nil
@@ -131,8 +136,8 @@ func (n *Network) NewAddresses(prefixes []netip.Prefix) *Addresses {
 	return newAddresses(&n.cfg, prefixes)
 }
 
-// Connect returns the namespace of the pod with these addresses, or nil if it has none. With mayRun, a pod from before a restart
-// may still live in one. Closing it lets go of the namespace; a pod that runs on keeps it.
+// Connect returns the namespace of the pod with these addresses, or nil if it has none. With mayRun, a pod from before
+// a restart may still live in one. Closing it lets go of the namespace; a pod that runs on keeps it.
 func (n *Network) Connect(addrs []netip.Addr, mayRun bool) (*netns.NS, error) {
 	if !n.hasNamespace(addrs) {
 		return nil, nil
@@ -150,7 +155,9 @@ func (n *Network) Disconnect(addrs []netip.Addr) error {
 
 // hasNamespace is false for a pod that has the machine's addresses.
 func (n *Network) hasNamespace(addrs []netip.Addr) bool {
-	return n.namespaces != nil && len(addrs) > 0 && slices.ContainsFunc(n.cfg.Pods, func(pods netip.Prefix) bool { return pods.Contains(addrs[0]) })
+	return n.namespaces != nil && len(addrs) > 0 && slices.ContainsFunc(n.cfg.Pods, func(pods netip.Prefix) bool {
+		return pods.Contains(addrs[0])
+	})
 }
 
 // SetNode notes the status of a node, which may be this one. A zero status removes it.
@@ -180,8 +187,10 @@ func (n *Network) SetNode(name string, s state.NodeStatus) {
 func (n *Network) plausibleAddrs(claimed []netip.Addr) (addrs []netip.Addr) {
 	for _, addr := range claimed {
 		covers := func(p netip.Prefix) bool { return p.Contains(addr) }
-		isInside := slices.ContainsFunc(n.cfg.Pods, covers) || slices.ContainsFunc(n.cfg.Services, covers) || addr == ResolverAddr(addr)
-		if addr.IsGlobalUnicast() && addr == addr.Unmap().WithZone("") && !isInside && !addrInFamily(addrs, addr.Is4()).IsValid() {
+		isInside := slices.ContainsFunc(n.cfg.Pods, covers) || slices.ContainsFunc(n.cfg.Services, covers) ||
+			addr == ResolverAddr(addr)
+		if addr.IsGlobalUnicast() && addr == addr.Unmap().WithZone("") && !isInside &&
+			!addrInFamily(addrs, addr.Is4()).IsValid() {
 			addrs = append(addrs, addr)
 		}
 	}

@@ -21,8 +21,8 @@ import (
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
-// A route in the kernel does not show that packets arrive: a router may lack the way on, and a cloud may drop foreign addresses.
-// So each node connects to the address that another has among its pods. A refusal is an answer too.
+// A route in the kernel does not show that packets arrive: a router may lack the way on, and a cloud may drop foreign
+// addresses. So each node connects to the address that another has among its pods. A refusal is an answer too.
 const (
 	reachInterval   = 2 * time.Second
 	reachTimeout    = 2 * time.Second // it covers one lost packet
@@ -86,8 +86,8 @@ func (n *Network) takeDueProbes() map[netip.Prefix]netip.AddrPort {
 	return probes
 }
 
-// chooseProbed takes the servers and the workers that follow this node on a ring of hashed names. So every node is probed, from
-// all over the cluster, and one that fails changes the rows of few others. The caller holds mu.
+// chooseProbed takes the servers and the workers that follow this node on a ring of hashed names. So every node is
+// probed, from all over the cluster, and one that fails changes the rows of few others. The caller holds mu.
 func (n *Network) chooseProbed() map[netip.Prefix]reach {
 	type follower struct {
 		name     string
@@ -129,7 +129,8 @@ func (n *Network) recordReach(prefix netip.Prefix, answered bool) {
 	}
 }
 
-// Unreachable returns the names of the probed nodes that are up, and to whose pods this machine's packets do not get, sorted.
+// Unreachable returns the names of the probed nodes that are up, and to whose pods this machine's packets do not get,
+// sorted.
 func (n *Network) Unreachable() []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -150,8 +151,8 @@ func (n *Network) HostWarnings() string {
 	return n.namespaces.hostWarnings()
 }
 
-// ExplainUnserved returns a reason for each service that has problems. It leaves out the addresses that another node on this machine
-// has taken first, and serves.
+// ExplainUnserved returns a reason for each service that has problems. It leaves out the addresses that another node on
+// this machine has taken first, and serves.
 func (n *Network) ExplainUnserved(ctx context.Context, problems []proxy.Problem) map[string]string {
 	reasons, shared := map[string]string{}, len(problems) > 0 && n.sharesMachine()
 	// A node listens on single addresses. Where a spare one has the port free, no program listens on all of them.
@@ -159,7 +160,8 @@ func (n *Network) ExplainUnserved(ctx context.Context, problems []proxy.Problem)
 	spare := netip.AddrFrom4([4]byte{127, 254, byte(hash >> 8), byte(hash)})
 	for _, p := range problems {
 		if shared && errors.Is(p.Err, syscall.EADDRINUSE) &&
-			!errors.Is(tryListening(ctx, n.cfg.Network, netip.AddrPortFrom(spare, p.Addr.Port()), p.Protocol), syscall.EADDRINUSE) {
+			!errors.Is(tryListening(ctx, n.cfg.Network, netip.AddrPortFrom(spare, p.Addr.Port()), p.Protocol),
+				syscall.EADDRINUSE) {
 			continue
 		}
 		reasons[p.Service] = cmp.Or(reasons[p.Service], p.Reason)

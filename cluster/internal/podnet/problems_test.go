@@ -17,7 +17,10 @@ func TestAddressOfAnotherNodeIsNoProblem(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("only Linux has all of 127.0.0.0/8")
 	}
-	n, err := Open(Config{Node: "n1", PodNetwork: state.PodNetwork{Mode: state.Loopback, Network: clusterparts.SystemNetwork{}}})
+	n, err := Open(Config{
+		Node:       "n1",
+		PodNetwork: state.PodNetwork{Mode: state.Loopback, Network: clusterparts.SystemNetwork{}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -26,7 +29,9 @@ func TestAddressOfAnotherNodeIsNoProblem(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	problems := []proxy.Problem{{Service: "a/b", Reason: "taken", Addr: netip.MustParseAddrPort(l.Addr().String()), Err: syscall.EADDRINUSE}}
+	problems := []proxy.Problem{
+		{Service: "a/b", Reason: "taken", Addr: netip.MustParseAddrPort(l.Addr().String()), Err: syscall.EADDRINUSE},
+	}
 	if got := n.ExplainUnserved(t.Context(), problems); got["a/b"] != "taken" {
 		t.Errorf("alone on the machine: %q", got)
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// ResolverAddr returns where pods find their node's DNS server, in the family of an address. It is the same on all nodes, so it is
-// known before the node has prefixes, and stays when the machine's address changes.
+// ResolverAddr returns where pods find their node's DNS server, in the family of an address. It is the same on all
+// nodes, so it is known before the node has prefixes, and stays when the machine's address changes.
 func ResolverAddr(family netip.Addr) netip.Addr {
 	if family.Is4() {
 		return netip.MustParseAddr("169.254.53.53")
@@ -26,15 +26,15 @@ func ResolverAddr(family netip.Addr) netip.Addr {
 	return netip.MustParseAddr("fd8c:7a31:5e0b::53") // a link-local one would need a zone
 }
 
-// LoopbackResolverAddr is ResolverAddr for pods that share the machine's network. It follows from the node's directory, so that nodes
-// can share a machine, and running pods find their node again after its restart.
+// LoopbackResolverAddr is ResolverAddr for pods that share the machine's network. It follows from the node's directory,
+// so that nodes can share a machine, and running pods find their node again after its restart.
 func LoopbackResolverAddr(dir string) netip.Addr {
 	sum := crc32.ChecksumIEEE([]byte(dir))
 	return netip.AddrFrom4([4]byte{127, 53, byte(sum >> 8), byte(sum)})
 }
 
-// DNS returns how the pods of a namespace resolve names; that of "" has only the cluster's domains to search. It is zero unless
-// pods have network namespaces or PodNetwork.DNS is set, and they reach the node's DNS server on port 53.
+// DNS returns how the pods of a namespace resolve names; that of "" has only the cluster's domains to search. It is
+// zero unless pods have network namespaces or PodNetwork.DNS is set, and they reach the node's DNS server on port 53.
 func (n *Network) DNS(namespace string) runner.DNS {
 	if len(n.resolvers) == 0 {
 		return runner.DNS{}
@@ -68,13 +68,15 @@ func addResolver(d runner.DNS, own workload.Resolver) runner.DNS {
 	}
 	nameOf := func(option string) string { name, _, _ := strings.Cut(option, ":"); return name }
 	for _, option := range own.Options {
-		d.Options = append(slices.DeleteFunc(d.Options, func(other string) bool { return nameOf(other) == nameOf(option) }), option)
+		d.Options = append(slices.DeleteFunc(d.Options, func(other string) bool {
+			return nameOf(other) == nameOf(option)
+		}), option)
 	}
 	return d
 }
 
-// SetResolving says whether the pods' queries go to this node's DNS server, or to that of another node. The machine has the
-// server's addresses only while they go to its own.
+// SetResolving says whether the pods' queries go to this node's DNS server, or to that of another node. The machine has
+// the server's addresses only while they go to its own.
 func (n *Network) SetResolving(on bool) error {
 	if n.namespaces == nil {
 		return nil

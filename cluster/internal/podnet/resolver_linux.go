@@ -12,13 +12,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// resolverLink has the addresses of the node's DNS server while that answers. Without them the pods' queries follow a route to
-// another node, which has the same addresses. The link's other end is in a namespace that only the node process holds, so the
-// kernel takes the addresses away however the process ends.
+// resolverLink has the addresses of the node's DNS server while that answers. Without them the pods' queries follow a
+// route to another node, which has the same addresses. The link's other end is in a namespace that only the node
+// process holds, so the kernel takes the addresses away however the process ends.
 const resolverLink = nodeLink + "-dns"
 
-// resolverAddr has a scope that keeps an IPv4 address from becoming the source of the machine's packets. Being deprecated does
-// that for an IPv6 one.
+// resolverAddr has a scope that keeps an IPv4 address from becoming the source of the machine's packets. Being
+// deprecated does that for an IPv6 one.
 func resolverAddr(link rtnetlink.Link, pods netip.Prefix) rtnetlink.Addr {
 	addr := hostAddr(link, ResolverAddr(pods.Addr()))
 	addr.Scope = unix.RT_SCOPE_HOST
@@ -95,8 +95,8 @@ func (p *podNamespaces) reconcileResolver() error {
 	return err
 }
 
-// listStandIns returns the nodes that may answer the pods' queries while this one does not: the other servers that are up, the next by
-// name first. A worker knows only the names in its scope, and is not trusted with the pods of others.
+// listStandIns returns the nodes that may answer the pods' queries while this one does not: the other servers that are
+// up, the next by name first. A worker knows only the names in its scope, and is not trusted with the pods of others.
 func (p *podNamespaces) listStandIns() (names []string) {
 	for name, node := range p.nodes {
 		if name != p.nodeName && node.Up && !node.Worker {
@@ -108,9 +108,11 @@ func (p *podNamespaces) listStandIns() (names []string) {
 	return slices.Concat(names[own:], names[:own])
 }
 
-// chooseStandIn returns the route to the first of them that shares a link with this node, or else is behind VXLAN. Without one the
-// queries fail at once.
-func (p *podNamespaces) chooseStandIn(routes map[netip.Prefix]routeTarget, addrs []rtnetlink.Addr, pods netip.Prefix) (far routeTarget) {
+// chooseStandIn returns the route to the first of them that shares a link with this node, or else is behind VXLAN.
+// Without one the queries fail at once.
+func (p *podNamespaces) chooseStandIn(
+	routes map[netip.Prefix]routeTarget, addrs []rtnetlink.Addr, pods netip.Prefix,
+) (far routeTarget) {
 	if p.carrier.exists() {
 		return far
 	}
@@ -122,7 +124,9 @@ func (p *podNamespaces) chooseStandIn(routes map[netip.Prefix]routeTarget, addrs
 			}
 		}
 		addr := addrInFamily(p.nodes[name].Addrs, pods.Addr().Is4())
-		isNeighbour := func(a rtnetlink.Addr) bool { return a.Local != addr && a.Prefix.Contains(addr) && !addr.IsLoopback() }
+		isNeighbour := func(a rtnetlink.Addr) bool {
+			return a.Local != addr && a.Prefix.Contains(addr) && !addr.IsLoopback()
+		}
 		if way.tunnel.Dst.IsValid() { // the answer would come through the tunnel
 			far = cmp.Or(far, way)
 		} else if slices.ContainsFunc(addrs, isNeighbour) {

@@ -103,8 +103,10 @@ func (p *podNamespaces) noteKernelEvents(events *rtnetlink.Conn) error {
 	}
 	matters := func(m netlink.Message) bool { // the routes of a routing daemon do not, and may change all the time
 		const protocolOffset = 5 // in rtmsg
-		isRoute := (m.Header.Type == unix.RTM_NEWROUTE || m.Header.Type == unix.RTM_DELROUTE) && len(m.Data) > protocolOffset
-		return !isRoute || m.Header.PID != ownSocket && (m.Data[protocolOffset] == ownRouteProtocol || m.Data[protocolOffset] <= unix.RTPROT_STATIC)
+		isRoute := (m.Header.Type == unix.RTM_NEWROUTE || m.Header.Type == unix.RTM_DELROUTE) &&
+			len(m.Data) > protocolOffset
+		return !isRoute || m.Header.PID != ownSocket &&
+			(m.Data[protocolOffset] == ownRouteProtocol || m.Data[protocolOffset] <= unix.RTPROT_STATIC)
 	}
 	for {
 		messages, err := events.Receive()
@@ -117,8 +119,8 @@ func (p *podNamespaces) noteKernelEvents(events *rtnetlink.Conn) error {
 	}
 }
 
-// updateKernel applies the changes of nodes; with whole it also looks at everything else. Before all nodes are known it does nothing, so
-// that the routes of the previous node process stay.
+// updateKernel applies the changes of nodes; with whole it also looks at everything else. Before all nodes are known it
+// does nothing, so that the routes of the previous node process stay.
 func (p *podNamespaces) updateKernel(whole bool) (err error) {
 	p.kernelMu.Lock()
 	defer p.kernelMu.Unlock()
@@ -138,7 +140,8 @@ func (p *podNamespaces) updateKernel(whole bool) (err error) {
 		if !exists {
 			delete(p.nodes, name)
 		}
-		whole = whole || name == p.nodeName || existed && !old.Worker || exists && !node.Worker // servers stand in, and relay
+		// Servers stand in, and relay.
+		whole = whole || name == p.nodeName || existed && !old.Worker || exists && !node.Worker
 	}
 	switch {
 	case !synced || p.closed:
@@ -176,7 +179,8 @@ func (p *podNamespaces) reconcileKernel(l *layout, ports []hostPort) error {
 	for _, a := range addrs {
 		l.networks = append(l.networks, netip.PrefixFrom(a.Local, a.Prefix.Bits()))
 	}
-	l.self = knownNode{Addrs: p.nodes[p.nodeName].Addrs, VXLAN: p.network.VXLAN} // its row may be missing, or that of its last start
+	// Its row may be missing, or that of its last start.
+	l.self = knownNode{Addrs: p.nodes[p.nodeName].Addrs, VXLAN: p.network.VXLAN}
 	if len(l.self.Addrs) == 0 {
 		l.self.Addrs = []netip.Addr{p.nodeAddr}
 	}
@@ -190,7 +194,9 @@ func (p *podNamespaces) reconcileKernel(l *layout, ports []hostPort) error {
 		err = errors.Join(p.enableForwarding(off), p.deleteStaleHostFlows(ports, addrs), p.relayLoopbackPorts(ports))
 	}
 	errs := []error{offErr, err, p.reconcileResolver()}
-	errs = append(errs, p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { return p.reconcileLinksAndRoutes(c, links, l) }))
+	errs = append(errs, p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error {
+		return p.reconcileLinksAndRoutes(c, links, l)
+	}))
 	lost := maps.Clone(p.attached)
 	for _, link := range links {
 		delete(lost, link.Name)
@@ -224,7 +230,8 @@ func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnet
 	for name, node := range p.nodes {
 		p.planRoutesTo(want, l, name, node)
 	}
-	for _, vips := range p.network.Services { // the machine's own packets need a route before the proxy's rules see them
+	for _, vips := range p.network.Services {
+		// The machine's own packets need a route before the proxy's rules see them.
 		want.routes[vips] = routeTarget{link: own.Index}
 	}
 	for _, pods := range p.network.Pods { // the machine's own address wins over this route
@@ -262,9 +269,11 @@ func uplinkMTU(links []rtnetlink.Link, uplink uint32) uint32 {
 	return 1500
 }
 
-// reconcileNodeAddrs gives the node the second address of each of its prefixes. Its probes need one in each family of its pods,
-// which the machine may lack.
-func (p *podNamespaces) reconcileNodeAddrs(c *rtnetlink.Conn, link rtnetlink.Link, all []rtnetlink.Addr, prefixes []netip.Prefix) (err error) {
+// reconcileNodeAddrs gives the node the second address of each of its prefixes. Its probes need one in each family of
+// its pods, which the machine may lack.
+func (p *podNamespaces) reconcileNodeAddrs(
+	c *rtnetlink.Conn, link rtnetlink.Link, all []rtnetlink.Addr, prefixes []netip.Prefix,
+) (err error) {
 	missing := map[netip.Addr]bool{}
 	for _, prefix := range prefixes {
 		missing[addrOfSlot(prefix, 1)] = true

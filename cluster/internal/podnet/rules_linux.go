@@ -27,8 +27,9 @@ type podRules struct {
 	bridges    []bridge
 }
 
-// planPodRules returns the table of the pod network itself. Policy knows pods by their addresses, so a pod may send only from its
-// own. With Masquerade, packets from pods to anything but pods and servers leave under the machine's address.
+// planPodRules returns the table of the pod network itself. Policy knows pods by their addresses, so a pod may send
+// only from its own. With Masquerade, packets from pods to anything but pods and servers leave under the machine's
+// address.
 func planPodRules(network *state.PodNetwork, in *podRules) *nft.Plan {
 	plan := &nft.Plan{Table: podRulesTable, Chains: []nft.Chain{{
 		Name: "sources", Type: nft.Filter, Hook: nft.Prerouting, Priority: prioritySources,
@@ -55,9 +56,11 @@ func planPodRules(network *state.PodNetwork, in *podRules) *nft.Plan {
 	return plan
 }
 
-// planMasquerade also covers the packets to a machine that is behind a tunnel, since only those to its pods go through that.
+// planMasquerade also covers the packets to a machine that is behind a tunnel, since only those to its pods go through
+// that.
 func planMasquerade(plan *nft.Plan, network *state.PodNetwork, in *podRules) {
-	leaving := nft.Chain{Name: "leaving", Type: nft.Nat, Hook: nft.Postrouting, Priority: nft.PrioritySNAT + 1} // after the proxy's
+	// After the proxy's.
+	leaving := nft.Chain{Name: "leaving", Type: nft.Nat, Hook: nft.Postrouting, Priority: nft.PrioritySNAT + 1}
 	for _, pods := range network.Pods {
 		f := nft.FamilyOf(pods.Addr())
 		direct := in.direct.inFamily("nodes", f)
@@ -65,10 +68,12 @@ func planMasquerade(plan *nft.Plan, network *state.PodNetwork, in *podRules) {
 		match := []nft.Expr{f.DstAddr(nft.R0), nft.NotInSet(direct.Name, nft.R0)}
 		if !network.Masquerade {
 			tunnelled := in.tunnelled.inFamily("tunnelled", f)
-			plan.Sets, match = append(plan.Sets, tunnelled), append(match, f.DstAddr(nft.R0), nft.InSet(tunnelled.Name, nft.R0))
+			plan.Sets = append(plan.Sets, tunnelled)
+			match = append(match, f.DstAddr(nft.R0), nft.InSet(tunnelled.Name, nft.R0))
 		}
 		leaving.Rules = append(leaving.Rules, nft.Rule{ID: "masquerade" + f.Suffix, Exprs: slices.Concat(
-			f.Match(), comparePrefix(f.SrcAddr, nft.Eq, pods), comparePrefix(f.DstAddr, nft.Ne, pods), match, []nft.Expr{nft.Masquerade},
+			f.Match(), comparePrefix(f.SrcAddr, nft.Eq, pods), comparePrefix(f.DstAddr, nft.Ne, pods), match,
+			[]nft.Expr{nft.Masquerade},
 		)})
 	}
 	plan.Chains = append(plan.Chains, leaving)
@@ -78,7 +83,9 @@ func comparePrefix(loadAddr func(nft.Reg) nft.Expr, op nft.CmpOp, prefix netip.P
 	mask := net.CIDRMask(prefix.Bits(), prefix.Addr().BitLen())
 	zeros := make([]byte, len(mask))
 	return []nft.Expr{
-		loadAddr(nft.R0), nft.MaskBits(nft.R0, nft.R0, string(mask), string(zeros)), nft.Compare(op, nft.R0, string(prefix.Addr().AsSlice())),
+		loadAddr(nft.R0),
+		nft.MaskBits(nft.R0, nft.R0, string(mask), string(zeros)),
+		nft.Compare(op, nft.R0, string(prefix.Addr().AsSlice())),
 	}
 }
 

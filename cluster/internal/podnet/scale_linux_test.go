@@ -24,9 +24,13 @@ var crossSubnet = state.VXLAN{Mode: state.VXLANCrossSubnet, Port: 4789}
 // statusOf makes the first three nodes servers, and the first 200 neighbours.
 func statusOf(i int) state.NodeStatus {
 	s := state.NodeStatus{State: state.Up, Worker: i >= 3, VXLAN: crossSubnet, Prefixes: []netip.Prefix{
-		netip.MustParsePrefix(fmt.Sprintf("10.%d.%d.0/24", 128+i>>8, i&255)), netip.MustParsePrefix(fmt.Sprintf("fd00:1::%x:0/120", i)),
+		netip.MustParsePrefix(fmt.Sprintf("10.%d.%d.0/24", 128+i>>8, i&255)),
+		netip.MustParsePrefix(fmt.Sprintf("fd00:1::%x:0/120", i)),
 	}}
-	s.Addrs = []netip.Addr{netip.AddrFrom4([4]byte{192, 168, byte(i / 200), byte(1 + i%200)}), netip.MustParseAddr(fmt.Sprintf("fd00:2:%d::%d", i/200, 1+i%200))}
+	s.Addrs = []netip.Addr{
+		netip.AddrFrom4([4]byte{192, 168, byte(i / 200), byte(1 + i%200)}),
+		netip.MustParseAddr(fmt.Sprintf("fd00:2:%d::%d", i/200, 1+i%200)),
+	}
 	return s
 }
 
@@ -48,7 +52,11 @@ func openAmong(t testing.TB, nodes int) *Network {
 	}.Complete()
 	check(t, err)
 	n, err := Open(Config{
-		PodNetwork: network, Node: "n0", NodeAddr: statusOf(0).Addrs[0], ResolvConf: filepath.Join(t.TempDir(), "resolv.conf"), Logger: slog.New(slog.DiscardHandler),
+		PodNetwork: network,
+		Node:       "n0",
+		NodeAddr:   statusOf(0).Addrs[0],
+		ResolvConf: filepath.Join(t.TempDir(), "resolv.conf"),
+		Logger:     slog.New(slog.DiscardHandler),
 	})
 	check(t, err)
 	t.Cleanup(func() { check(t, n.Close()) })
@@ -86,13 +94,17 @@ func describeWays(t *testing.T, p *podNamespaces) (lines []string) {
 	return lines
 }
 
-// Workers come, go and claim any address. That needs no full reconciliation, has the same result as one, and leaves all others alone.
+// Workers come, go and claim any address. That needs no full reconciliation, has the same result as one, and leaves all
+// others alone.
 func TestWorkersChangeOnlyTheirOwnWays(t *testing.T) {
 	const steady = 210
 	n, random := openAmong(t, steady), rand.New(rand.NewPCG(1, 2))
 	p, first := n.namespaces, describeWays(t, n.namespaces)
 	claims := []netip.Addr{{}}
-	for _, text := range []string{"0.0.0.0", "127.0.0.1", "192.168.0.255", "224.0.0.1", "10.128.1.5", "10.96.0.1", "::ffff:192.168.0.2", "fe80::1%lo", "fd00:2::"} {
+	for _, text := range []string{
+		"0.0.0.0", "127.0.0.1", "192.168.0.255", "224.0.0.1", "10.128.1.5", "10.96.0.1", "::ffff:192.168.0.2",
+		"fe80::1%lo", "fd00:2::",
+	} {
 		claims = append(claims, netip.MustParseAddr(text))
 	}
 	for _, i := range []int{0, 1, 5, 6, 205, 300, 301} {
@@ -121,14 +133,18 @@ func TestWorkersChangeOnlyTheirOwnWays(t *testing.T) {
 		if want := describeWays(t, p); !slices.Equal(got, want) {
 			t.Fatalf("missing %q, left over %q", without(want, got), without(got, want))
 		}
-		if lost, direct := without(first, got), p.layout.rules.direct.inFamily("", nft.IPv4).Elements; len(lost) > 0 || len(direct) != 3 {
+		lost, direct := without(first, got), p.layout.rules.direct.inFamily("", nft.IPv4).Elements
+		if len(lost) > 0 || len(direct) != 3 {
 			t.Fatalf("the others have lost %q; %d addresses are exempt from translation", lost, len(direct))
 		}
 	}
 }
 
 func without(lines, sorted []string) []string {
-	return slices.DeleteFunc(slices.Clone(lines), func(line string) bool { _, found := slices.BinarySearch(sorted, line); return found })
+	return slices.DeleteFunc(slices.Clone(lines), func(line string) bool {
+		_, found := slices.BinarySearch(sorted, line)
+		return found
+	})
 }
 
 func TestLostNeighbourIsRepaired(t *testing.T) {
@@ -175,7 +191,8 @@ func TestEachNodeProbesFewAndIsProbed(t *testing.T) {
 	}
 }
 
-// BenchmarkRoutes has nodes of both families behind VXLAN. A change is a worker that joins or goes; a repair finds nothing to do.
+// BenchmarkRoutes has nodes of both families behind VXLAN. A change is a worker that joins or goes; a repair finds
+// nothing to do.
 func BenchmarkRoutes(b *testing.B) {
 	cpuTime := func() time.Duration {
 		var u unix.Rusage

@@ -132,7 +132,8 @@ func (s *podSockets) dialName(ctx context.Context, network, address string) (c n
 	}
 	addrs, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 	for _, a := range addrs {
-		c, err = (callerNetwork{s.pods}).DialContext(ctx, network, netip.AddrPortFrom(a.Unmap(), uint16(number)).String())
+		c, err = (callerNetwork{s.pods}).DialContext(ctx, network,
+			netip.AddrPortFrom(a.Unmap(), uint16(number)).String())
 		if err == nil {
 			break
 		}

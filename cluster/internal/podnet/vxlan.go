@@ -14,21 +14,23 @@ type tunnel struct {
 	remote netip.Addr
 }
 
-// planTunnel returns the one from self to another node, if they need one. machine has the addresses of self with their networks. Both
-// ends come to the same result, so that an answer takes the way of its question.
+// planTunnel returns the one from self to another node, if they need one. machine has the addresses of self with their
+// networks. Both ends come to the same result, so that an answer takes the way of its question.
 func planTunnel(self, node knownNode, machine []netip.Prefix) (_ tunnel, ok bool) {
 	if self.VXLAN.Mode == "" || node.VXLAN.Mode == "" || node.VXLAN.Port != self.VXLAN.Port {
 		return tunnel{}, false
 	}
 	isDirect := func(prefix netip.Prefix) bool {
 		gateway := addrInFamily(node.Addrs, prefix.Addr().Is4())
-		return addrInFamily(self.Addrs, prefix.Addr().Is4()).IsValid() && slices.ContainsFunc(machine, func(p netip.Prefix) bool { return p.Contains(gateway) })
+		return addrInFamily(self.Addrs, prefix.Addr().Is4()).IsValid() &&
+			slices.ContainsFunc(machine, func(p netip.Prefix) bool { return p.Contains(gateway) })
 	}
 	if self.VXLAN.Mode != state.VXLANAlways && node.VXLAN.Mode != state.VXLANAlways && all(node.Prefixes, isDirect) {
 		return tunnel{}, false
 	}
 	for _, is4 := range []bool{true, false} { // IPv4 wins: its header is shorter
-		if t := (tunnel{addrInFamily(self.Addrs, is4), addrInFamily(node.Addrs, is4)}); t.local.IsValid() && t.remote.IsValid() {
+		t := (tunnel{addrInFamily(self.Addrs, is4), addrInFamily(node.Addrs, is4)})
+		if t.local.IsValid() && t.remote.IsValid() {
 			if !slices.ContainsFunc(machine, func(p netip.Prefix) bool { return p.Addr() == t.local }) {
 				t.local = netip.Addr{}
 			}
@@ -57,7 +59,8 @@ func tunnelMAC(node string) [6]byte {
 	return [6]byte(sum[:])
 }
 
-// tunnelGateway only selects a tunnelMAC. For IPv6 it is link-local, since the kernel refuses any other that some route covers.
+// tunnelGateway only selects a tunnelMAC. For IPv6 it is link-local, since the kernel refuses any other that some route
+// covers.
 func tunnelGateway(node string, prefix netip.Prefix) netip.Addr {
 	if prefix.Addr().Is4() {
 		return addrOfSlot(prefix, 1)
@@ -67,7 +70,8 @@ func tunnelGateway(node string, prefix netip.Prefix) netip.Addr {
 	return netip.AddrFrom16(addr)
 }
 
-// podMTU leaves room for the tunnel's headers. Where that would be too little for IPv6, the tunnel's packets are fragmented instead.
+// podMTU leaves room for the tunnel's headers. Where that would be too little for IPv6, the tunnel's packets are
+// fragmented instead.
 func podMTU(network *state.PodNetwork, carrier *Carrier, uplink uint32, own []netip.Addr) uint32 {
 	const headers4, headers6, leastForIPv6 = 50, 70, 1280
 	if network.MTU != 0 {

@@ -13,9 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// tunnelLink is the one VXLAN device for all nodes and both families. Each route through it says where its packets go, so nothing is
-// learned or flooded. It has the node's addresses among its pods, which become the source of the machine's own packets and of those
-// that it translates. So their answers come back through the tunnel.
+// tunnelLink is the one VXLAN device for all nodes and both families. Each route through it says where its packets go,
+// so nothing is learned or flooded. It has the node's addresses among its pods, which become the source of the
+// machine's own packets and of those that it translates. So their answers come back through the tunnel.
 const (
 	tunnelLink = nodeLink + "-vx"
 	tunnelVNI  = 1
@@ -24,12 +24,13 @@ const (
 // tunnelAlias records the port, which cannot be changed.
 func tunnelAlias(port uint16) string { return fmt.Sprint("port ", port) }
 
-// prepareTunnel removes the link of other settings before the rules change, which would leave it open to anybody. It also shows at
-// once whether the kernel has VXLAN.
+// prepareTunnel removes the link of other settings before the rules change, which would leave it open to anybody. It
+// also shows at once whether the kernel has VXLAN.
 func (p *podNamespaces) prepareTunnel(links []rtnetlink.Link) (err error) {
 	vxlan, mac := p.network.VXLAN, tunnelMAC(p.nodeName)
 	for _, l := range links {
-		if l.Name == tunnelLink && (vxlan.Mode == "" || l.Alias != tunnelAlias(vxlan.Port) || !bytes.Equal(l.HardwareAddr, mac[:])) {
+		if l.Name == tunnelLink &&
+			(vxlan.Mode == "" || l.Alias != tunnelAlias(vxlan.Port) || !bytes.Equal(l.HardwareAddr, mac[:])) {
 			err = removeLink(p.machine, tunnelLink)
 		}
 	}
@@ -52,7 +53,10 @@ func (p *podNamespaces) ensureTunnelLink(c *rtnetlink.Conn) (link rtnetlink.Link
 		}
 	}
 	if err != nil {
-		return link, fmt.Errorf("making the link %s, which needs the kernel's module vxlan and no other such link on UDP port %d: %w", tunnelLink, port, err)
+		return link, fmt.Errorf(
+			"making the link %s, which needs the kernel's module vxlan and no other such link on UDP port %d: %w",
+			tunnelLink, port, err,
+		)
 	}
 	return link, nil
 }
@@ -74,7 +78,8 @@ func (p *podNamespaces) raiseGuardedLink(c *rtnetlink.Conn, link rtnetlink.Link,
 		err = c.SetMTU(link.Index, p.mtu)
 	}
 	if err == nil && link.Flags&unix.IFF_UP == 0 && p.hasRules {
-		err = errors.Join(ignoreErrno(c.OmitLinkLocalAddr(link.Index), unix.EAFNOSUPPORT, unix.EOPNOTSUPP), c.SetLinkFlag(link.Index, unix.IFF_UP, true))
+		err = errors.Join(ignoreErrno(c.OmitLinkLocalAddr(link.Index), unix.EAFNOSUPPORT, unix.EOPNOTSUPP),
+			c.SetLinkFlag(link.Index, unix.IFF_UP, true))
 	}
 	if err != nil {
 		return err
@@ -108,11 +113,12 @@ func changeNeighbours(c *rtnetlink.Conn, link uint32, have, want map[netip.Addr]
 	return err
 }
 
-// planTunnelRules keeps all but the nodes out of the tunnel. Pods must not use its port outside the pod network: under their node's
-// address they could pose as any other pod, or get the node's packets as answers.
+// planTunnelRules keeps all but the nodes out of the tunnel. Pods must not use its port outside the pod network: under
+// their node's address they could pose as any other pod, or get the node's packets as answers.
 func planTunnelRules(plan *nft.Plan, network *state.PodNetwork, ends *addrSet) {
 	matchPort := func(load func(nft.Reg) nft.Expr) []nft.Expr {
-		return append(nft.MatchProto(unix.IPPROTO_UDP), load(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U16(network.VXLAN.Port)))
+		return append(nft.MatchProto(unix.IPPROTO_UDP), load(nft.R0),
+			nft.Compare(nft.Eq, nft.R0, nft.U16(network.VXLAN.Port)))
 	}
 	in := nft.Chain{Name: "tunnel-in", Type: nft.Filter, Hook: nft.Input, Priority: nft.PriorityPolicy}
 	out := nft.Chain{Name: "tunnel-out", Type: nft.Filter, Hook: nft.Forward, Priority: nft.PriorityPolicy}
@@ -120,15 +126,27 @@ func planTunnelRules(plan *nft.Plan, network *state.PodNetwork, ends *addrSet) {
 		set := ends.inFamily("tunnel-ends", f)
 		plan.Sets = append(plan.Sets, set)
 		in.Rules = append(in.Rules, nft.Rule{ID: "stranger" + f.Suffix, Exprs: slices.Concat(
-			f.Match(), matchPort(nft.DstPort), []nft.Expr{f.SrcAddr(nft.R0), nft.NotInSet(set.Name, nft.R0), nft.Count, nft.Drop},
+			f.Match(), matchPort(nft.DstPort), []nft.Expr{
+				f.SrcAddr(nft.R0),
+				nft.NotInSet(set.Name, nft.R0),
+				nft.Count,
+				nft.Drop,
+			},
 		)})
 	}
 	for _, pods := range network.Pods {
 		f := nft.FamilyOf(pods.Addr())
-		leaves := slices.Concat(f.Match(), comparePrefix(f.SrcAddr, nft.Eq, pods), comparePrefix(f.DstAddr, nft.Ne, pods))
+		leaves := slices.Concat(f.Match(), comparePrefix(f.SrcAddr, nft.Eq, pods),
+			comparePrefix(f.DstAddr, nft.Ne, pods))
 		out.Rules = append(out.Rules,
-			nft.Rule{ID: "to" + f.Suffix, Exprs: slices.Concat(leaves, matchPort(nft.DstPort), []nft.Expr{nft.Count, nft.Drop})},
-			nft.Rule{ID: "from" + f.Suffix, Exprs: slices.Concat(leaves, matchPort(nft.SrcPort), []nft.Expr{nft.Count, nft.Drop})})
+			nft.Rule{
+				ID:    "to" + f.Suffix,
+				Exprs: slices.Concat(leaves, matchPort(nft.DstPort), []nft.Expr{nft.Count, nft.Drop}),
+			},
+			nft.Rule{
+				ID:    "from" + f.Suffix,
+				Exprs: slices.Concat(leaves, matchPort(nft.SrcPort), []nft.Expr{nft.Count, nft.Drop}),
+			})
 	}
 	plan.Chains = append(plan.Chains, in, out)
 }

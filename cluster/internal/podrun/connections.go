@@ -7,8 +7,8 @@ import (
 	"sync"
 )
 
-// connections are those that a pod has accepted. A server's goroutines outlive the function that started it, and would go on
-// answering on them for a pod that has ended.
+// connections are those that a pod has accepted. A server's goroutines outlive the function that started it, and would
+// go on answering on them for a pod that has ended.
 type connections struct {
 	mu      sync.Mutex
 	open    map[net.Conn]struct{}
@@ -16,8 +16,8 @@ type connections struct {
 	ended   bool
 }
 
-// add returns what the pod is to get. A *net.TCPConn keeps its type, for the sake of sendfile and of socket options, so nobody
-// hears when it is closed, and the closed ones are swept out from time to time.
+// add returns what the pod is to get. A *net.TCPConn keeps its type, for the sake of sendfile and of socket options, so
+// nobody hears when it is closed, and the closed ones are swept out from time to time.
 func (cs *connections) add(c net.Conn) (net.Conn, error) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()

@@ -58,7 +58,8 @@ func (r *Run) warnOfUnreadGuards() []string {
 	}
 	unread := r.node.Guards.Written(r.ctx, *r.Pod())
 	if len(unread) > 0 {
-		r.WarnOnce("guards of "+cmp.Or(r.Pod().Owner, r.key), "a pod runs without the guards of its manifest; its replacement needs them enforced or waived",
+		r.WarnOnce("guards of "+cmp.Or(r.Pod().Owner, r.key),
+			"a pod runs without the guards of its manifest; its replacement needs them enforced or waived",
 			"pod", r.key, "guards", unread)
 	}
 	return unread

@@ -1,5 +1,5 @@
-// Package podrun is the node's side of one call of a runner. Package runnertest uses it too, so that a runner is tested against
-// what it will meet.
+// Package podrun is the node's side of one call of a runner. Package runnertest uses it too, so that a runner is tested
+// against what it will meet.
 package podrun
 
 import (
@@ -38,7 +38,8 @@ type Run struct {
 	// OnWaits gets why the pod has not started, and "" once it has. It may be set before the runner is called.
 	OnWaits func(message string)
 
-	// Containers is behind runner.RunContainers. Without it that runs the main container alone. It may be set before the runner is called.
+	// Containers is behind runner.RunContainers. Without it that runs the main container alone. It may be set before
+	// the runner is called.
 	Containers func(ctx context.Context, r runner.Running, run func(context.Context, runner.Running) error) error
 
 	node    *Node
@@ -71,11 +72,21 @@ type Run struct {
 	measure      func() runner.Usage
 }
 
-// Begin sets the Agent, Logger and Log of r, for a call of the runner with ctx. The run keeps r, and takes over the log.
+// Begin sets the Agent, Logger and Log of r, for a call of the runner with ctx. The run keeps r, and takes over the
+// log.
 func (n *Node) Begin(ctx context.Context, r *runner.Running, log *podlog.Handle) *Run {
 	run := &Run{
-		node: n, ctx: ctx, running: r, key: r.Key(), log: log, kill: r.Kill, listening: map[int]bool{},
-		listens: make(chan struct{}, 1), held: make(chan struct{}), started: make(chan struct{}), closing: make(chan struct{}),
+		node:      n,
+		ctx:       ctx,
+		running:   r,
+		key:       r.Key(),
+		log:       log,
+		kill:      r.Kill,
+		listening: map[int]bool{},
+		listens:   make(chan struct{}, 1),
+		held:      make(chan struct{}),
+		started:   make(chan struct{}),
+		closing:   make(chan struct{}),
 	}
 	run.since.Store(time.Now().Unix())
 	r.Agent, r.Logger, r.Log = run, n.Logger, log
@@ -94,7 +105,9 @@ func (r *Run) BeginContainer(ctx context.Context, container *runner.Running, log
 }
 
 // RunContainers is behind runner.RunContainers.
-func (r *Run) RunContainers(ctx context.Context, pod runner.Running, run func(context.Context, runner.Running) error) error {
+func (r *Run) RunContainers(
+	ctx context.Context, pod runner.Running, run func(context.Context, runner.Running) error,
+) error {
 	r.mu.Lock()
 	r.runContainer = run
 	r.mu.Unlock()
@@ -128,8 +141,8 @@ func (r *Run) TerminationMessage(failed bool) string {
 	return strings.ToValidUTF8(text[max(len(text)-maxBytes, 0):], "?")
 }
 
-// RepeatInit makes later calls of RunContainers begin as after a reboot. It is for a runner that has lost what the init containers
-// had prepared, and has stopped the pod's containers.
+// RepeatInit makes later calls of RunContainers begin as after a reboot. It is for a runner that has lost what the init
+// containers had prepared, and has stopped the pod's containers.
 func (r *Run) RepeatInit() { r.repeatsInit.Store(true) }
 
 // RepeatsInit reports whether RepeatInit was called.

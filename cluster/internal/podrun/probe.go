@@ -16,7 +16,9 @@ import (
 )
 
 // Probe makes one check of a probe. fallback is that of a probe that names none.
-func (r *Run) Probe(ctx context.Context, pod *runner.Running, p *workload.Probe, fallback func(context.Context, runner.Running) error) error {
+func (r *Run) Probe(
+	ctx context.Context, pod *runner.Running, p *workload.Probe, fallback func(context.Context, runner.Running) error,
+) error {
 	if r.IsStarting() && !r.AwaitStart(ctx) {
 		return ctx.Err()
 	}

@@ -41,12 +41,15 @@ func (e *excess) goesBefore(other *excess) bool {
 	return e.beyond > other.beyond
 }
 
-// findVictim returns the first in that order. A pod whose eviction would hardly help is left alone: the cause may be another program
-// of the machine. For that reason all stay, while half of the room is left, if they could not end the shortage together.
+// findVictim returns the first in that order. A pod whose eviction would hardly help is left alone: the cause may be
+// another program of the machine. For that reason all stay, while half of the room is left, if they could not end the
+// shortage together.
 //
-// The pod that is furthest beyond its request is the cause. Others go in its place only if that can end the shortage, and only until
-// it takes the room that they have freed.
-func (s *shortage) findVictim(pods []Pod, resource string, use func(Pod) int64, explain func(used int64) string) *cause {
+// The pod that is furthest beyond its request is the cause. Others go in its place only if that can end the shortage,
+// and only until it takes the room that they have freed.
+func (s *shortage) findVictim(
+	pods []Pod, resource string, use func(Pod) int64, explain func(used int64) string,
+) *cause {
 	var all []*excess
 	var largest *excess
 	var freeable, freeableBefore int64
@@ -113,8 +116,8 @@ func (m *Monitor) findDiskCause(ctx context.Context, pods []Pod) *cause {
 	return m.findGrowingClaims(ctx, pods)
 }
 
-// findGrowingClaims returns a pod only when half of the room is gone. Stopping it frees nothing, but keeps the rest; so priority does
-// not count. On a full disk any growth does, since it comes out of the store's reserve.
+// findGrowingClaims returns a pod only when half of the room is gone. Stopping it frees nothing, but keeps the rest; so
+// priority does not count. On a full disk any growth does, since it comes out of the store's reserve.
 func (m *Monitor) findGrowingClaims(ctx context.Context, pods []Pod) (found *cause) {
 	before, largest := m.claimsAtFirst, m.disk.trifle()
 	m.claimsAtFirst = map[string]int64{}

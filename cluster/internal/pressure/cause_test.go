@@ -25,7 +25,9 @@ func TestSlowLeakGoesOnceItHasTakenAVictimsRoom(t *testing.T) {
 		}
 		s.observe(size, free, least, 0, func() string { return "" })
 		if s.isAcute() { // 0: each step is longer than Failover
-			name := s.findVictim(pods, "memory", func(p Pod) int64 { return used[p.Name] }, func(int64) string { return "" }).pod.Name
+			name := s.findVictim(pods, "memory", func(p Pod) int64 { return used[p.Name] }, func(int64) string {
+				return ""
+			}).pod.Name
 			evicted = append(evicted, name)
 			delete(used, name)
 		}

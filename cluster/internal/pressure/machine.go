@@ -20,7 +20,8 @@ func Measure(dir string) Room {
 	return room
 }
 
-// measureMemory takes the limit of a container if that is nearer than the machine's. Files that the kernel can drop count as free.
+// measureMemory takes the limit of a container if that is nearer than the machine's. Files that the kernel can drop
+// count as free.
 func measureMemory(read func(path string) string) (room Room) {
 	meminfo := read("/proc/meminfo")
 	if free := numberAfter(meminfo, "MemAvailable:"); free >= 0 {

@@ -1,5 +1,5 @@
-// Package pressure keeps room for a node on its disk and in its memory. It says when there is too little (monitor.go), finds the pod
-// that is the cause (cause.go), and holds disk space back for the store (reserve.go).
+// Package pressure keeps room for a node on its disk and in its memory. It says when there is too little (monitor.go),
+// finds the pod that is the cause (cause.go), and holds disk space back for the store (reserve.go).
 package pressure
 
 import (
@@ -28,7 +28,8 @@ type Config struct {
 	// These are as in cluster.PressureConfig, but Measure is required.
 	Disk, Memory, Reserve int64
 	Measure               func() Room
-	// Hold is how long a shortage counts after it has ended, so that the pod that caused it is not placed here again at once.
+	// Hold is how long a shortage counts after it has ended, so that the pod that caused it is not placed here again at
+	// once.
 	Hold time.Duration
 
 	Pods func() []Pod
@@ -48,8 +49,10 @@ type Monitor struct {
 
 	// Only Run uses these.
 	disk, inodes, memory shortage
-	claimsAtFirst        map[string]int64 // by pod: the bytes in its claims when this shortage of the disk was first looked into
-	usedBeforeShortage   int64            // bytes on the disk when it last had enough room; math.MaxInt64 if it never had
+	// By pod: the bytes in its claims when this shortage of the disk was first looked into.
+	claimsAtFirst map[string]int64
+	// Bytes on the disk when it last had enough room; math.MaxInt64 if it never had.
+	usedBeforeShortage int64
 }
 
 // shortage is the state of one resource.
@@ -59,7 +62,8 @@ type shortage struct {
 	seen        time.Time
 	nextSearch  time.Time
 	fruitless   bool // the last search has found no pod
-	// spared is what each cause used when another pod first went in its place. It outlasts the shortage, as a slow leak does.
+	// spared is what each cause used when another pod first went in its place. It outlasts the shortage, as a slow leak
+	// does.
 	spared map[placement]int64
 }
 
@@ -77,7 +81,12 @@ const (
 
 // New makes room for opening a node on a full disk, and does nothing more before Run.
 func New(cfg Config) *Monitor {
-	m := &Monitor{cfg: cfg, reserve: reserveIn(cfg.Dir), full: make(chan struct{}, 1), usedBeforeShortage: math.MaxInt64}
+	m := &Monitor{
+		cfg:                cfg,
+		reserve:            reserveIn(cfg.Dir),
+		full:               make(chan struct{}, 1),
+		usedBeforeShortage: math.MaxInt64,
+	}
 	room := cfg.Measure()
 	m.room.Store(&room)
 	if room.DiskBytes > 0 && room.DiskFreeBytes < releaseStep {
@@ -117,9 +126,15 @@ func (m *Monitor) measure() {
 	m.room.Store(&room)
 	disk, inodes := cmp.Or(m.cfg.Disk, min(room.DiskBytes/10, 1<<30)), min(room.Inodes/20, 50_000)
 	memory := cmp.Or(m.cfg.Memory, min(room.MemoryBytes/20, 512<<20))
-	m.disk.observe(room.DiskBytes, room.DiskFreeBytes, disk, m.cfg.Hold, func() string { return formatBytes(disk) + " free on its disk" })
-	m.inodes.observe(room.Inodes, room.InodesFree, inodes, m.cfg.Hold, func() string { return fmt.Sprint(inodes, " inodes free on its disk") })
-	m.memory.observe(room.MemoryBytes, room.MemoryFreeBytes, memory, m.cfg.Hold, func() string { return formatBytes(memory) + " of memory free" })
+	m.disk.observe(room.DiskBytes, room.DiskFreeBytes, disk, m.cfg.Hold, func() string {
+		return formatBytes(disk) + " free on its disk"
+	})
+	m.inodes.observe(room.Inodes, room.InodesFree, inodes, m.cfg.Hold, func() string {
+		return fmt.Sprint(inodes, " inodes free on its disk")
+	})
+	m.memory.observe(room.MemoryBytes, room.MemoryFreeBytes, memory, m.cfg.Hold, func() string {
+		return formatBytes(memory) + " of memory free"
+	})
 	m.cfg.ReportDisk(cmp.Or(m.disk.reason, m.inodes.reason))
 	m.cfg.ReportMemory(m.memory.reason)
 	if m.disk.reason == "" {

@@ -43,7 +43,13 @@ func TestStoreDrawsOnTheReserve(t *testing.T) {
 	if reserveIn(dir).size() == 0 {
 		t.Skip("the file system cannot allocate")
 	}
-	cfg := Config{Dir: dir, Measure: func() Room { return room }, ReportDisk: func(string) {}, ReportMemory: func(string) {}, Logger: slog.New(slog.DiscardHandler)}
+	cfg := Config{
+		Dir:          dir,
+		Measure:      func() Room { return room },
+		ReportDisk:   func(string) {},
+		ReportMemory: func(string) {},
+		Logger:       slog.New(slog.DiscardHandler),
+	}
 	synctest.Test(t, func(t *testing.T) {
 		m := New(cfg)
 		m.measure()
@@ -55,7 +61,10 @@ func TestStoreDrawsOnTheReserve(t *testing.T) {
 		if m.reserve.size() != size-releaseStep {
 			t.Errorf("opened on a full disk, the reserve has %d bytes", m.reserve.size())
 		}
-		f, err := m.Guard(t.Context(), fullDisk{wal.OS(), func() int64 { return size - m.reserve.size() }}).Create(filepath.Join(dir, "log"))
+		f, err := m.Guard(t.Context(), fullDisk{
+			wal.OS(),
+			func() int64 { return size - m.reserve.size() },
+		}).Create(filepath.Join(dir, "log"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -64,7 +73,8 @@ func TestStoreDrawsOnTheReserve(t *testing.T) {
 			t.Errorf("%v, with %d bytes left", err, m.reserve.size())
 		}
 		began := time.Now()
-		if _, err := f.WriteAt([]byte{1}, size); !errors.Is(err, syscall.ENOSPC) || m.reserve.size() != 0 || time.Since(began) != 2*time.Second {
+		if _, err := f.WriteAt([]byte{1}, size); !errors.Is(err, syscall.ENOSPC) || m.reserve.size() != 0 ||
+			time.Since(began) != 2*time.Second {
 			t.Errorf("beyond the reserve: %v after %v", err, time.Since(began))
 		}
 		m.measure()
@@ -83,7 +93,10 @@ func TestStoreDrawsOnTheReserve(t *testing.T) {
 }
 
 func TestMemoryOfAContainer(t *testing.T) {
-	files := map[string]string{"/proc/meminfo": "MemTotal: 8000 kB\nMemFree: 10 kB\nMemAvailable: 4000 kB\n", "/sys/fs/cgroup/memory.max": "max\n"}
+	files := map[string]string{
+		"/proc/meminfo":             "MemTotal: 8000 kB\nMemFree: 10 kB\nMemAvailable: 4000 kB\n",
+		"/sys/fs/cgroup/memory.max": "max\n",
+	}
 	read := func(path string) string { return files[path] }
 	if got := measureMemory(read); got != (Room{MemoryBytes: 8000 << 10, MemoryFreeBytes: 4000 << 10}) {
 		t.Errorf("without a limit: %+v", got)
@@ -96,7 +109,8 @@ func TestMemoryOfAContainer(t *testing.T) {
 }
 
 func TestMeasureFindsTheDiskOfAMissingDirectory(t *testing.T) {
-	if room := Measure(filepath.Join(os.TempDir(), "not", "made")); room.DiskBytes <= 0 || room.DiskBytes != Measure(os.TempDir()).DiskBytes || room.MemoryBytes <= 0 {
+	room := Measure(filepath.Join(os.TempDir(), "not", "made"))
+	if room.DiskBytes <= 0 || room.DiskBytes != Measure(os.TempDir()).DiskBytes || room.MemoryBytes <= 0 {
 		t.Errorf("%+v", room)
 	}
 }
@@ -110,7 +124,10 @@ func TestReserveOutlastsAProgramThatTakesAllThatIsFree(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		m, reserved := New(Config{Dir: dir, Measure: func() Room { return Room{} }}), int64(size)
-		f, err := m.Guard(t.Context(), fullDisk{wal.OS(), func() int64 { return reserved - m.reserve.size() }}).Create(filepath.Join(dir, "log"))
+		f, err := m.Guard(t.Context(), fullDisk{
+			wal.OS(),
+			func() int64 { return reserved - m.reserve.size() },
+		}).Create(filepath.Join(dir, "log"))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -14,15 +14,16 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
-// reserve is a file that holds disk space for the store. A pod can fill the disk between two measurements, and a store that is one
-// of several voters stops at the first write that fails. The file stays when the node closes, so that it can be opened again.
+// reserve is a file that holds disk space for the store. A pod can fill the disk between two measurements, and a store
+// that is one of several voters stops at the first write that fails. The file stays when the node closes, so that it
+// can be opened again.
 type reserve struct {
 	path string
 	mu   *sync.Mutex // held across the changes of the file's size
 }
 
-// What the store does not use at once goes to whoever fills the disk. So a write gets little more than its size, and twice as much
-// more each time that it fails again, up to releaseStep.
+// What the store does not use at once goes to whoever fills the disk. So a write gets little more than its size, and
+// twice as much more each time that it fails again, up to releaseStep.
 const firstReleaseStep, releaseStep = 8 << 10, 512 << 10
 
 func reserveIn(dir string) reserve { return reserve{filepath.Join(dir, "reserve"), new(sync.Mutex)} }
@@ -43,7 +44,8 @@ func (r reserve) size() int64 {
 	return info.Size()
 }
 
-// fill brings the reserve to a size, taking at most spare bytes. Where the file system cannot allocate, there is no reserve.
+// fill brings the reserve to a size, taking at most spare bytes. Where the file system cannot allocate, there is no
+// reserve.
 func (r reserve) fill(size, spare int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -63,8 +65,8 @@ func (r reserve) release(bytes int64) bool {
 	return has > 0 && os.Truncate(r.path, max(has-bytes, 0)) == nil
 }
 
-// Guard returns a file system on which a write that finds the disk full draws on the reserve, and then waits a moment for an eviction,
-// but not beyond ctx. Syncs are never repeated, since a second one can succeed without the data.
+// Guard returns a file system on which a write that finds the disk full draws on the reserve, and then waits a moment
+// for an eviction, but not beyond ctx. Syncs are never repeated, since a second one can succeed without the data.
 func (m *Monitor) Guard(ctx context.Context, inner wal.FS) wal.FS {
 	return guardedFS{inner, func(bytes int, write func() error) error {
 		const pause, patience = 50 * time.Millisecond, 40

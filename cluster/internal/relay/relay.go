@@ -1,5 +1,5 @@
-// Package relay passes a stream that a node has opened on to a client. A client asks the node that serves it, not the pod's: so it gets
-// what that node's own call does, and needs a way to no other node.
+// Package relay passes a stream that a node has opened on to a client. A client asks the node that serves it, not the
+// pod's: so it gets what that node's own call does, and needs a way to no other node.
 package relay
 
 import (
@@ -126,8 +126,8 @@ func (s *sender) send(f frame, data []byte) error {
 	return err
 }
 
-// Receive waits until the node has opened the stream, and returns it. c closes when ctx ends. An error, and the stream's Close, close
-// c and call release.
+// Receive waits until the node has opened the stream, and returns it. c closes when ctx ends. An error, and the
+// stream's Close, close c and call release.
 func Receive(ctx context.Context, c *peer.Conn, release func()) (io.ReadCloser, error) {
 	s := &stream{conn: c, cause: func() error { return context.Cause(ctx) }, release: release}
 	for !s.open && s.err == nil {

@@ -8,11 +8,12 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Rejoining finds the nodes that have not joined since a restore. Until they have, the store may not know of their volumes. The zero
-// value is ready, and safe for concurrent use.
+// Rejoining finds the nodes that have not joined since a restore. Until they have, the store may not know of their
+// volumes. The zero value is ready, and safe for concurrent use.
 type Rejoining struct{ over atomic.Bool }
 
-// AwaitedNode returns one of those that run pods, or "". Once there is none it asks the store no more, since none can appear.
+// AwaitedNode returns one of those that run pods, or "". Once there is none it asks the store no more, since none can
+// appear.
 func (r *Rejoining) AwaitedNode(ctx context.Context, store *raftstore.Store) (string, error) {
 	if r.over.Load() {
 		return "", nil
@@ -27,7 +28,8 @@ func (r *Rejoining) AwaitedNode(ctx context.Context, store *raftstore.Store) (st
 				RunsPods bool   `json:"runsPods"`
 			} `json:"status"`
 		}
-		if json.Unmarshal(kv.Value, &row) == nil && row.Status.RunsPods && row.Status.Cluster != "" && row.Status.Cluster != store.Stats().Cluster {
+		if json.Unmarshal(kv.Value, &row) == nil && row.Status.RunsPods && row.Status.Cluster != "" &&
+			row.Status.Cluster != store.Stats().Cluster {
 			return kv.Key[len(Nodes):], nil
 		}
 	}

@@ -62,8 +62,9 @@ const (
 	HasWorkers   = prefix + "hasworkers"    // empty; it exists once a worker has joined
 )
 
-// AbandonedKey returns the store key of the note that a claim was deleted while its node had no row. That node deletes it if it
-// comes back. The value is the ID of the store's cluster: a note out of a backup may be older than the directory.
+// AbandonedKey returns the store key of the note that a claim was deleted while its node had no row. That node deletes
+// it if it comes back. The value is the ID of the store's cluster: a note out of a backup may be older than the
+// directory.
 func AbandonedKey(node, claimKey string) string { return Abandoned + node + "/" + claimKey }
 
 // RivalDirectoriesError becomes the message of a pod whose claim has a directory on several nodes.
@@ -81,8 +82,8 @@ func (e MissingClaimError) Error() string {
 
 func (MissingClaimError) Unwrap() error { return raftstore.ErrNotFound }
 
-// ObjectKey returns the store key for the object, as its author wrote it, that the row with a store key was derived from. The
-// garbage collector deletes it when that row does not exist.
+// ObjectKey returns the store key for the object, as its author wrote it, that the row with a store key was derived
+// from. The garbage collector deletes it when that row does not exist.
 func ObjectKey(rowKey string) string { return Objects + rowKey }
 
 // ErrNoStore is cluster.ErrNoStore.
@@ -115,7 +116,8 @@ const TokenAddon = "podtoken"
 // DecodeAgreed reads the stored settings. The error wraps raftstore.ErrVersion.
 func DecodeAgreed(data []byte) (stored Agreed, err error) {
 	if err := json.Unmarshal(data, &stored); err != nil || stored.Version != Version {
-		return Agreed{}, fmt.Errorf("cluster: %s has format version %d, and this program reads %d: %w", Settings, stored.Version, Version, raftstore.ErrVersion)
+		return Agreed{}, fmt.Errorf("cluster: %s has format version %d, and this program reads %d: %w",
+			Settings, stored.Version, Version, raftstore.ErrVersion)
 	}
 	return stored, nil
 }
@@ -125,7 +127,8 @@ func (own Agreed) Check(data []byte) error {
 	stored, err := DecodeAgreed(data)
 	if err == nil && (stored.Mode != own.Mode || stored.NodeBits != own.NodeBits) {
 		err = &clusterparts.FieldError{Object: "cluster.Config", Path: "PodNetwork", Reason: fmt.Sprintf(
-			"has Mode %s and NodeBits %d; the cluster has %s and %d", own.Mode, own.NodeBits, stored.Mode, stored.NodeBits)}
+			"has Mode %s and NodeBits %d; the cluster has %s and %d",
+			own.Mode, own.NodeBits, stored.Mode, stored.NodeBits)}
 	}
 	return err
 }

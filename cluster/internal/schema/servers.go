@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Server is a value under Servers, which a server with tokens or TLS writes at the start of each session. It is no part of its row,
-// since a node of an earlier version drops the fields that it does not know whenever it changes one.
+// Server is a value under Servers, which a server with tokens or TLS writes at the start of each session. It is no part
+// of its row, since a node of an earlier version drops the fields that it does not know whenever it changes one.
 type Server struct {
 	// ID and Session are those of the row. They differ from it once an earlier version has run under that name.
 	ID      string `json:"id"`
@@ -35,8 +35,8 @@ type ServerState struct {
 	Registered  raftstore.Revision
 }
 
-// ServerRowsTx yields the servers' rows under Nodes. It does not read those of workers, which are many and would keep making the
-// transaction conflict.
+// ServerRowsTx yields the servers' rows under Nodes. It does not read those of workers, which are many and would keep
+// making the transaction conflict.
 func ServerRowsTx(tx *raftstore.Tx) iter.Seq[raftstore.KV] {
 	if _, err := tx.Get(HasWorkers); err != nil {
 		return tx.Range(raftstore.Range{Prefix: Nodes})
@@ -50,8 +50,8 @@ func ServerRowsTx(tx *raftstore.Tx) iter.Seq[raftstore.KV] {
 	return slices.Values(rows)
 }
 
-// ReadServersTx returns those that have joined. One that has only ever run an earlier version, and has come after the first worker,
-// is found only if it is among the peers.
+// ReadServersTx returns those that have joined. One that has only ever run an earlier version, and has come after the
+// first worker, is found only if it is among the peers.
 func ReadServersTx(tx *raftstore.Tx, peers ...raftstore.Peer) (all []ServerState) {
 	rows := slices.Collect(ServerRowsTx(tx))
 	for _, p := range peers {
@@ -83,7 +83,8 @@ func ReadServersTx(tx *raftstore.Tx, peers ...raftstore.Peer) (all []ServerState
 	return all
 }
 
-// UseTLS reports whether the servers have Config.TLS. The last to join counts: those that were down when that changed say otherwise.
+// UseTLS reports whether the servers have Config.TLS. The last to join counts: those that were down when that changed
+// say otherwise.
 func UseTLS(servers []ServerState) bool {
 	var last ServerState
 	for _, s := range servers {
@@ -103,7 +104,8 @@ func (e EarlierServerError) Error() string {
 
 func (EarlierServerError) Unwrap() error { return raftstore.ErrVersion }
 
-// CheckVersions returns an [EarlierServerError] or nil. As the leader, such a server would wait for workers in its barrier, in vain.
+// CheckVersions returns an [EarlierServerError] or nil. As the leader, such a server would wait for workers in its
+// barrier, in vain.
 func CheckVersions(servers []ServerState) error {
 	for _, s := range servers {
 		if s.IsEarlier && s.State != "Lost" {

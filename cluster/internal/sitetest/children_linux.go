@@ -51,9 +51,16 @@ type nodeSpec struct {
 // config has long leases, so that a busy test machine changes nothing.
 func (s nodeSpec) config(log io.Writer) cluster.Config {
 	cfg := cluster.Config{
-		Name: s.Name, Dir: s.Dir, Listen: s.Listen, Token: s.Token, Join: s.Join, Learner: s.Learner, PodNetwork: s.PodNetwork,
-		Failover: 2 * time.Minute, Logger: slog.New(slog.NewTextHandler(log, nil)).With("on", s.Name),
-		Tune: func(p *cluster.Parts) { p.Forward.ResolvConf = filepath.Join(s.Dir, "missing") },
+		Name:       s.Name,
+		Dir:        s.Dir,
+		Listen:     s.Listen,
+		Token:      s.Token,
+		Join:       s.Join,
+		Learner:    s.Learner,
+		PodNetwork: s.PodNetwork,
+		Failover:   2 * time.Minute,
+		Logger:     slog.New(slog.NewTextHandler(log, nil)).With("on", s.Name),
+		Tune:       func(p *cluster.Parts) { p.Forward.ResolvConf = filepath.Join(s.Dir, "missing") },
 	}
 	if configure != nil {
 		configure(&cfg, s.Option)
@@ -70,9 +77,11 @@ func runNode(args []string) error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return err
 	}
-	_ = unix.Unmount("/sys/fs/cgroup", unix.MNT_DETACH) // a power cut would leave the pods' behind; whoever may not do this can make none
+	// A power cut would leave the pods' behind; whoever may not do this can make none.
+	_ = unix.Unmount("/sys/fs/cgroup", unix.MNT_DETACH)
 	err := errors.Join(
-		unix.Mount("proc", "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""), os.WriteFile(spec.Dir+".boot", []byte(rand.Text()), 0o644),
+		unix.Mount("proc", "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""),
+		os.WriteFile(spec.Dir+".boot", []byte(rand.Text()), 0o644),
 		unix.Mount(spec.Dir+".boot", "/proc/sys/kernel/random/boot_id", "", unix.MS_BIND, ""))
 	ctx, cancel := context.WithTimeout(context.Background(), guestLimit)
 	defer cancel()
@@ -98,8 +107,8 @@ func runNode(args []string) error {
 	return err
 }
 
-// runPod takes the path of the socket for the test's requests, and the addresses to which it sends its name first of all. It answers
-// each connection with its name and the client's address, and then echoes.
+// runPod takes the path of the socket for the test's requests, and the addresses to which it sends its name first of
+// all. It answers each connection with its name and the client's address, and then echoes.
 func runPod(args []string) error {
 	name := filepath.Base(args[0])
 	datagrams, err := net.ListenUDP("udp", &net.UDPAddr{Port: Port})

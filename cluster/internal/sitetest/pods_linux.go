@@ -29,8 +29,8 @@ type Pod struct {
 	site *Site
 }
 
-// StartPod returns when the pod is ready and all nodes know that. Its label "app" is its name without final digits. Its first act is to
-// send one datagram to each address of the greeted.
+// StartPod returns when the pod is ready and all nodes know that. Its label "app" is its name without final digits. Its
+// first act is to send one datagram to each address of the greeted.
 func (m *Machine) StartPod(key string, greeted ...*Pod) *Pod {
 	s := m.site
 	s.Helper()
@@ -40,8 +40,12 @@ func (m *Machine) StartPod(key string, greeted ...*Pod) *Pod {
 		command = append(command, other.Targets()...)
 	}
 	_, err := s.Server.Pods.Put(s.Ctx, key, workload.Pod{
-		Labels: clusterparts.Labels{"app": strings.TrimRight(p.Name, "0123456789")}, NodeSelector: clusterparts.Labels{clusterparts.LabelHostname: m.Node},
-		Command: command, Ports: []clusterparts.PodPort{{Name: "echo", Port: Port}}, StopDelay: time.Millisecond, StayOnNode: true,
+		Labels:       clusterparts.Labels{"app": strings.TrimRight(p.Name, "0123456789")},
+		NodeSelector: clusterparts.Labels{clusterparts.LabelHostname: m.Node},
+		Command:      command,
+		Ports:        []clusterparts.PodPort{{Name: "echo", Port: Port}},
+		StopDelay:    time.Millisecond,
+		StayOnNode:   true,
 	})
 	s.Must(err)
 	s.Eventually(func() error {
@@ -71,8 +75,10 @@ func (p *Pod) Expose() clusterparts.Service {
 	s := p.site
 	s.Helper()
 	s.Stored(s.Server.Services.Put(s.Ctx, p.Key, clusterparts.Service{
-		Type: clusterparts.TypeNodePort, Selector: clusterparts.Labels{"app": p.Name}, FamilyPolicy: clusterparts.PreferDualStack,
-		Ports: []clusterparts.ServicePort{{Name: "echo", Port: Port, TargetPort: Port}},
+		Type:         clusterparts.TypeNodePort,
+		Selector:     clusterparts.Labels{"app": p.Name},
+		FamilyPolicy: clusterparts.PreferDualStack,
+		Ports:        []clusterparts.ServicePort{{Name: "echo", Port: Port, TargetPort: Port}},
 	}))
 	row, err := s.Server.Services.Get(s.Ctx, p.Key)
 	s.Must(err)
@@ -116,8 +122,8 @@ func (p *Pod) MTU() int { return p.ask(request{}).MTU }
 // Greetings returns the sender's name for each datagram that it has got.
 func (p *Pod) Greetings() []string { return p.ask(request{}).Greetings }
 
-// Expect connects once, and exchanges many full packets. The answer must begin with the words of want: a pod's name, and the
-// address that it sees.
+// Expect connects once, and exchanges many full packets. The answer must begin with the words of want: a pod's name,
+// and the address that it sees.
 func (p *Pod) Expect(to, want string) {
 	p.site.Helper()
 	p.site.Must(compareAnswer(p.Name, to, p.ask(request{to, time.Minute}).Text, want))
@@ -182,7 +188,11 @@ func (p *Pod) ExpectLogsAndExec() {
 		return nil
 	})
 	var out strings.Builder
-	err := s.Server.Exec(s.Ctx, p.Key, cluster.ExecOptions{Command: []string{"sh", "-c", "cat; echo $POD_IP"}, Stdin: strings.NewReader("at "), Stdout: &out})
+	err := s.Server.Exec(s.Ctx, p.Key, cluster.ExecOptions{
+		Command: []string{"sh", "-c", "cat; echo $POD_IP"},
+		Stdin:   strings.NewReader("at "),
+		Stdout:  &out,
+	})
 	if err != nil || out.String() != fmt.Sprintln("at", p.Addrs[0]) {
 		s.Errorf("a command in %s prints %q: %v", p.Name, &out, err)
 	}

@@ -46,15 +46,24 @@ type Site struct {
 	subnets  map[*nstest.Host]int // of each router
 }
 
-// New returns when the first server is ready. The machines have these families, and the nodes that network in Namespaces mode.
+// New returns when the first server is ready. The machines have these families, and the nodes that network in
+// Namespaces mode.
 func New(t *testing.T, families []netip.Prefix, network cluster.PodNetwork, option string) *Site {
 	if _, err := os.Stat("/etc/resolv.conf"); err != nil {
 		t.Skip("there is no file to mount a pod's resolv.conf on:", err)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), map[bool]time.Duration{false: limit, true: guestLimit}[testing.Short()])
+	ctx, cancel := context.WithTimeout(context.Background(),
+		map[bool]time.Duration{false: limit, true: guestLimit}[testing.Short()])
 	t.Cleanup(cancel)
 	network.Mode = cluster.Namespaces
-	s := &Site{T: t, Ctx: ctx, net: nstest.New(t), families: families, network: network, subnets: map[*nstest.Host]int{}}
+	s := &Site{
+		T:        t,
+		Ctx:      ctx,
+		net:      nstest.New(t),
+		families: families,
+		network:  network,
+		subnets:  map[*nstest.Host]int{},
+	}
 	var err error
 	s.dir, err = os.MkdirTemp("", "site") // t.TempDir is too long for a socket
 	s.Must(err)
@@ -141,8 +150,8 @@ func (s *Site) OpenServer() {
 	s.Must(node.WaitReady(s.Ctx))
 }
 
-// NAT returns a router that hides its machines behind its own address and random ports, and lets in only answers. All use the same
-// private addresses.
+// NAT returns a router that hides its machines behind its own address and random ports, and lets in only answers. All
+// use the same private addresses.
 func (s *Site) NAT(name string) *nstest.Host {
 	s.Machine(name, s.Router, "")
 	nat := s.net.Router(name)
@@ -173,8 +182,12 @@ func (s *Site) Machine(name string, router *nstest.Host, option string) *Machine
 	m := &Machine{Node: name, Option: option, site: s, router: router}
 	s.subnets[router]++
 	for _, family := range s.families {
-		formats := map[bool][2]string{true: {"198.18.%d.2", "2001:db8:%d::2"}, false: {"192.168.%d.2", "fd00:192:%d::2"}}[router == s.Router]
-		m.Addrs = append(m.Addrs, netip.MustParseAddr(fmt.Sprintf(formats[family.Addr().BitLen()/128], s.subnets[router])))
+		formats := map[bool][2]string{
+			true:  {"198.18.%d.2", "2001:db8:%d::2"},
+			false: {"192.168.%d.2", "fd00:192:%d::2"},
+		}[router == s.Router]
+		m.Addrs = append(m.Addrs,
+			netip.MustParseAddr(fmt.Sprintf(formats[family.Addr().BitLen()/128], s.subnets[router])))
 	}
 	m.plugIn(name)
 	return m
@@ -203,7 +216,14 @@ func (s *Site) Narrow(to *nstest.Host, mtu uint32) {
 
 func (m *Machine) spec() nodeSpec {
 	listen := func(m *Machine) string { return netip.AddrPortFrom(m.Addrs[0], 7000).String() }
-	spec := nodeSpec{Name: m.Node, Dir: m.Dir(), Token: m.token, Option: m.Option, Join: []string{listen(m.site.First)}, PodNetwork: m.site.network}
+	spec := nodeSpec{
+		Name:       m.Node,
+		Dir:        m.Dir(),
+		Token:      m.token,
+		Option:     m.Option,
+		Join:       []string{listen(m.site.First)},
+		PodNetwork: m.site.network,
+	}
 	if m.Node[0] == 's' {
 		spec.Listen, spec.Learner = listen(m), true
 	}

@@ -3,8 +3,8 @@ package timing
 
 import "time"
 
-// Timings follow from Failover. The worst case is the death of the node that leads: after up to four heartbeats the store has
-// a new leader, which gives every lease its whole time again, and then the node has to stay down for a while.
+// Timings follow from Failover. The worst case is the death of the node that leads: after up to four heartbeats the
+// store has a new leader, which gives every lease its whole time again, and then the node has to stay down for a while.
 type Timings struct {
 	Failover  time.Duration
 	Heartbeat time.Duration // of the store, which allows a minute at most

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// Lineage has the certificate of each generation of an authority, the oldest first. Each is signed by the one before, so whoever
-// knows an earlier one can verify the last. Only the last is trusted.
+// Lineage has the certificate of each generation of an authority, the oldest first. Each is signed by the one before,
+// so whoever knows an earlier one can verify the last. Only the last is trusted.
 type Lineage [][]byte
 
 // Extends reports whether l is other, or has further generations after those of other.
@@ -63,8 +63,8 @@ func OpenAuthority(l Lineage, seed []byte) (*Authority, error) {
 	return &Authority{l, cert, ed25519.NewKeyFromSeed(seed)}, nil
 }
 
-// NewAuthority makes the generation that follows previous, or the first if that is nil. It never expires: a cluster that was switched
-// off on that day could not start again.
+// NewAuthority makes the generation that follows previous, or the first if that is nil. It never expires: a cluster
+// that was switched off on that day could not start again.
 func NewAuthority(previous *Authority) (*Authority, error) {
 	key := NewKey()
 	template := &x509.Certificate{
@@ -105,7 +105,8 @@ func leafTemplate(name string, now time.Time) *x509.Certificate {
 	}
 }
 
-// Describe returns the role in a certificate and the ID of its key. Both are "" unless it looks like one that Issue makes.
+// Describe returns the role in a certificate and the ID of its key. Both are "" unless it looks like one that Issue
+// makes.
 func Describe(leaf *x509.Certificate) (role Role, id string) {
 	key, ok := leaf.PublicKey.(ed25519.PublicKey)
 	if units := leaf.Subject.OrganizationalUnit; ok && len(units) == 1 {

@@ -29,5 +29,7 @@ func (s StoredAuthority) ShareTx(tx *raftstore.Tx, a *Authority, writer keyring.
 
 // Holders returns those of the servers that have a copy.
 func (s StoredAuthority) Holders(servers []schema.ServerState) []schema.ServerState {
-	return slices.DeleteFunc(slices.Clone(servers), func(server schema.ServerState) bool { return s.Copies[server.SecretKey] == nil })
+	return slices.DeleteFunc(slices.Clone(servers), func(server schema.ServerState) bool {
+		return s.Copies[server.SecretKey] == nil
+	})
 }

@@ -14,7 +14,8 @@ var (
 	ErrNoAuthority  = errors.New("cluster: the cluster has no authority of its own: see Config.Token")
 )
 
-// Grant says what a key may be. It only ever changes by being revoked, so copies of the grants can be merged in any order.
+// Grant says what a key may be. It only ever changes by being revoked, so copies of the grants can be merged in any
+// order.
 type Grant struct {
 	Role    Role      `json:"role"`
 	Name    string    `json:"name,omitempty"` // "" for a token that is good for any name
@@ -48,8 +49,8 @@ func (g Grant) IsObsolete(now time.Time) bool {
 // Grants are by KeyID.
 type Grants map[string]Grant
 
-// Lacks reports whether a grant would be news. One that another machine's clock may call obsolete is none, or the two would add and
-// drop it in turn.
+// Lacks reports whether a grant would be news. One that another machine's clock may call obsolete is none, or the two
+// would add and drop it in turn.
 func (all Grants) Lacks(id string, g Grant, now time.Time) bool {
 	have, known := all[id]
 	return !g.IsObsolete(now.Add(ClockSkew)) && (!known || g.Revoked && !have.Revoked)

@@ -11,7 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// StoredAuthority is the value under schema.Authority. As with Secrets, a backup opens only with the key of one of the nodes.
+// StoredAuthority is the value under schema.Authority. As with Secrets, a backup opens only with the key of one of the
+// nodes.
 type StoredAuthority struct {
 	Lineage Lineage           `json:"lineage"`
 	Copies  map[string][]byte `json:"copies"` // of the key's seed, by the public key of the node that can open each
@@ -40,8 +41,8 @@ func (s StoredAuthority) Unlock(node keyring.PrivateKey) *Authority {
 	return a
 }
 
-// PutAuthorityTx stores an authority with a copy for the writer, for each node that has a row and is not shut out, and for those
-// that kept has.
+// PutAuthorityTx stores an authority with a copy for the writer, for each node that has a row and is not shut out, and
+// for those that kept has.
 func PutAuthorityTx(tx *raftstore.Tx, a *Authority, writer keyring.PrivateKey, kept map[string][]byte) {
 	nodes, grants := append(secretKeysOfTLS(tx), writer.Public()), ReadGrantsTx(tx)
 	for node := range kept {
@@ -66,7 +67,8 @@ func (s *StoredAuthority) addCopies(a *Authority, nodes []string) (added bool) {
 		if s.Copies[node] != nil {
 			continue
 		}
-		if sealed, err := keyring.Seal(node, sealPurpose, a.Key.Seed()); err == nil { // a node without a key asks another server
+		if sealed, err := keyring.Seal(node, sealPurpose, a.Key.Seed()); err == nil {
+			// A node without a key asks another server.
 			s.Copies[node], added = sealed, true
 		}
 	}

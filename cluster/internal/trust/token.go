@@ -1,5 +1,5 @@
-// Package trust has what a cluster with an authority of its own is made of: tokens, the authority, and the grants that say which keys
-// are admitted. It does no I/O but in transactions.
+// Package trust has what a cluster with an authority of its own is made of: tokens, the authority, and the grants that
+// say which keys are admitted. It does no I/O but in transactions.
 package trust
 
 import (
@@ -25,8 +25,8 @@ const (
 	Client Role = "client"
 )
 
-// Token is a private key, with the public key of the authority that knows it. Its holder proves it in a TLS handshake, so it is never
-// sent anywhere, and nothing in the store or in a backup can take its place.
+// Token is a private key, with the public key of the authority that knows it. Its holder proves it in a TLS handshake,
+// so it is never sent anywhere, and nothing in the store or in a backup can take its place.
 type Token struct {
 	Role      Role
 	Authority ed25519.PublicKey

@@ -21,7 +21,8 @@ func FuzzParseToken(f *testing.F) {
 func TestEachSlipInATokenIsNoticed(t *testing.T) {
 	token := NewToken(Client, PublicKey(NewKey()))
 	text := token.Encode()
-	if read, err := ParseToken("\ufeff " + text + "\r\n"); err != nil || read.Role != Client || !read.Key.Equal(token.Key) || !read.Authority.Equal(token.Authority) {
+	read, err := ParseToken("\ufeff " + text + "\r\n")
+	if err != nil || read.Role != Client || !read.Key.Equal(token.Key) || !read.Authority.Equal(token.Authority) {
 		t.Fatal(read.Role, err)
 	}
 	for i := range text {
@@ -35,7 +36,11 @@ func TestEachSlipInATokenIsNoticed(t *testing.T) {
 
 func TestGrantsMergeInAnyOrder(t *testing.T) {
 	now := time.Now()
-	live := Grants{"a": {Role: Server}, "b": {Role: Server}, "old": {Token: true, Expires: now.Add(-2 * expiredTokensKept)}}
+	live := Grants{
+		"a":   {Role: Server},
+		"b":   {Role: Server},
+		"old": {Token: true, Expires: now.Add(-2 * expiredTokensKept)},
+	}
 	revoked := Grants{"a": {Role: Server, Revoked: true}}
 	for _, order := range [][]Grants{{live, revoked}, {revoked, live}} {
 		all := Grants{}

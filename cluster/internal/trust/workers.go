@@ -9,7 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// WorkerGrant is a row under schema.WorkerTokens or schema.WorkerKeys. A worker has no certificate: its server looks its key up.
+// WorkerGrant is a row under schema.WorkerTokens or schema.WorkerKeys. A worker has no certificate: its server looks
+// its key up.
 type WorkerGrant struct {
 	Grant
 	ID string `json:"id"`
@@ -20,8 +21,8 @@ type WorkerGrant struct {
 // Getter reads a key of the store.
 type Getter func(key string) (raftstore.KV, error)
 
-// ReadWorkerGrant returns the row under a store key if it has that ID and is good now. Errors: ErrUnknown, ErrExpired, ErrRevoked,
-// and those of get.
+// ReadWorkerGrant returns the row under a store key if it has that ID and is good now. Errors: ErrUnknown, ErrExpired,
+// ErrRevoked, and those of get.
 func ReadWorkerGrant(get Getter, key, id string) (g WorkerGrant, err error) {
 	// A revocation is among the Grants, since those outlast a restore.
 	if kv, err := get(schema.Grants + id); err == nil && DecodeGrant(kv.Value).Revoked {
@@ -53,7 +54,8 @@ func (g WorkerGrant) PutTx(tx *raftstore.Tx) {
 // RevokeTx refuses the token or the key for good.
 func (g WorkerGrant) RevokeTx(tx *raftstore.Tx) {
 	var stored WorkerGrant
-	if kv, _ := tx.Get(g.StoreKey()); json.Unmarshal(kv.Value, &stored) == nil && stored.ID == g.ID { // another worker may have the name
+	if kv, _ := tx.Get(g.StoreKey()); json.Unmarshal(kv.Value, &stored) == nil && stored.ID == g.ID {
+		// Another worker may have the name.
 		tx.Delete(g.StoreKey())
 		if !g.Token {
 			CloseTunnelsTx(tx, g.Name)
@@ -63,7 +65,8 @@ func (g WorkerGrant) RevokeTx(tx *raftstore.Tx) {
 	PutGrantTx(tx, g.ID, g.Grant)
 }
 
-// DropWorkerTx deletes a worker's key. A token for its name goes with it, or it could come back without what an operator has put in its row.
+// DropWorkerTx deletes a worker's key. A token for its name goes with it, or it could come back without what an
+// operator has put in its row.
 func DropWorkerTx(tx *raftstore.Tx, name string) {
 	kv, err := tx.Get(schema.WorkerKeys + name)
 	if err != nil {

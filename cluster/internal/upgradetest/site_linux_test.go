@@ -48,7 +48,13 @@ type node struct {
 
 // newSite needs a number that no other test has, since the pods of those run on.
 func newSite(t *testing.T, number int) *site {
-	s := &site{t: t, programs: os.Getenv("CLUSTERPARTS_NODES"), dir: t.TempDir(), nodes: map[string]*node{}, stopLoad: func() {}}
+	s := &site{
+		t:        t,
+		programs: os.Getenv("CLUSTERPARTS_NODES"),
+		dir:      t.TempDir(),
+		nodes:    map[string]*node{},
+		stopLoad: func() {},
+	}
 	if s.programs == "" {
 		t.Skip("testdata/run builds the nodes and runs it")
 	}
@@ -120,7 +126,13 @@ func (s *site) startNode(name, version string, more config) {
 			certDir = s.certs
 		}
 	}
-	cfg := config{"Name": name, "Dir": filepath.Join(s.dir, name), "Listen": n.host + ":7000", "Join": join, "PodNetwork": config{"Pods": []string{s.pods}}}
+	cfg := config{
+		"Name":       name,
+		"Dir":        filepath.Join(s.dir, name),
+		"Listen":     n.host + ":7000",
+		"Join":       join,
+		"PodNetwork": config{"Pods": []string{s.pods}},
+	}
 	maps.Copy(cfg, more)
 	text, err := json.Marshal(cfg)
 	s.check(err)
@@ -186,7 +198,8 @@ func (s *site) mustCall(name, path string) string {
 	return result
 }
 
-// startLoad sends requests through each node, and writes through each server, from when it is ready until it is told to stop.
+// startLoad sends requests through each node, and writes through each server, from when it is ready until it is told to
+// stop.
 func (s *site) startLoad() {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var wg sync.WaitGroup

@@ -85,13 +85,16 @@ func (s *site) addWorkers() {
 	s.expectNothingLost()
 }
 
-// expectPods checks that so many have ever started, some on each node, and that each of those processes answers through each node.
+// expectPods checks that so many have ever started, some on each node, and that each of those processes answers through
+// each node.
 func (s *site) expectPods(count int, nodes []string) {
 	s.t.Helper()
 	s.awaitLoad()
 	starts := slices.Collect(strings.Lines(s.readFile("starts")))
 	for _, node := range nodes {
-		if len(starts) != count || !slices.ContainsFunc(starts, func(line string) bool { return strings.HasPrefix(line, node+" ") }) {
+		if len(starts) != count || !slices.ContainsFunc(starts, func(line string) bool {
+			return strings.HasPrefix(line, node+" ")
+		}) {
 			s.t.Fatalf("these pods have started: %q; want %d, some on %s", starts, count, node)
 		}
 		silent := slices.Clone(starts)

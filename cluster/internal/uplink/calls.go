@@ -15,7 +15,9 @@ import (
 )
 
 // Call calls a method of the worker's server.
-func Call[Args, Result any](ctx context.Context, u *Uplink, m workerapi.Method[Args, Result], args Args) (r Result, _ error) {
+func Call[Args, Result any](
+	ctx context.Context, u *Uplink, m workerapi.Method[Args, Result], args Args,
+) (r Result, _ error) {
 	select {
 	case u.slots <- struct{}{}:
 		defer func() { <-u.slots }()
@@ -26,7 +28,9 @@ func Call[Args, Result any](ctx context.Context, u *Uplink, m workerapi.Method[A
 }
 
 // callWithin leaves a server that has not answered within patience, unless that is 0.
-func callWithin[Args, Result any](ctx context.Context, u *Uplink, patience time.Duration, m workerapi.Method[Args, Result], args Args) (r Result, _ error) {
+func callWithin[Args, Result any](
+	ctx context.Context, u *Uplink, patience time.Duration, m workerapi.Method[Args, Result], args Args,
+) (r Result, _ error) {
 	err := u.repeatCall(ctx, func(c *connection) (err error) {
 		defer c.leaveIfSilent(patience)()
 		r, err = m.Call(ctx, c.Call, args)
@@ -36,19 +40,24 @@ func callWithin[Args, Result any](ctx context.Context, u *Uplink, patience time.
 }
 
 func (u *Uplink) repeatCall(ctx context.Context, call func(*connection) error) error {
-	for pause := (retry.Backoff{First: 5 * time.Millisecond, Max: u.timings.Heartbeat / 2}); ; retry.Sleep(ctx, pause.Next()) {
+	for pause := (retry.Backoff{
+		First: 5 * time.Millisecond,
+		Max:   u.timings.Heartbeat / 2,
+	}); ; retry.Sleep(ctx, pause.Next()) {
 		c, err := u.awaitConnection(ctx)
 		if err != nil {
 			return err
 		}
-		if err = call(c); !errors.Is(err, link.ErrBroken) && !errors.Is(err, link.ErrBusy) && !errors.Is(err, workerapi.ErrUnavailable) {
+		err = call(c)
+		if !errors.Is(err, link.ErrBroken) && !errors.Is(err, link.ErrBusy) &&
+			!errors.Is(err, workerapi.ErrUnavailable) {
 			return err
 		}
 	}
 }
 
-// leaveIfSilent stays with a server whose updates keep coming, for up to three times the patience. That one has a majority, and is only
-// busy, or the worker is: new connections would make it worse.
+// leaveIfSilent stays with a server whose updates keep coming, for up to three times the patience. That one has a
+// majority, and is only busy, or the worker is: new connections would make it worse.
 func (c *connection) leaveIfSilent(patience time.Duration) (hasAnswered func()) {
 	if patience == 0 {
 		return func() {}

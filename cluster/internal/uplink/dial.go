@@ -19,7 +19,8 @@ import (
 
 const (
 	maxDialed = 8 // servers whose distance is compared
-	// equallyNear keeps the workers of one network from all choosing the server that happens to be least busy at that moment.
+	// equallyNear keeps the workers of one network from all choosing the server that happens to be least busy at that
+	// moment.
 	equallyNear = 5 * time.Millisecond
 )
 
@@ -93,8 +94,8 @@ type dialed struct {
 	err  error
 }
 
-// dialNearest connects to several servers, and keeps one of those that answer about as soon as the first. One that has failed is
-// left out until all have.
+// dialNearest connects to several servers, and keeps one of those that answer about as soon as the first. One that has
+// failed is left out until all have.
 func (u *Uplink) dialNearest(ctx context.Context) (dialed, error) {
 	all := u.listServers(ctx)
 	addrs := slices.DeleteFunc(slices.Clone(all), func(addr string) bool { return u.shunned[addr] })

@@ -27,9 +27,11 @@ func (u *Uplink) Register(ctx context.Context, r heartbeat.Registration) (s hear
 	return s, err
 }
 
-// Renew goes on beyond the lease's end. A new leader gives each lease its whole time again, so after an outage of the servers the
-// session is still there, and no row has to change.
-func (u *Uplink) Renew(ctx context.Context, lease raftstore.LeaseID, validUntil time.Time) (left time.Duration, _ error) {
+// Renew goes on beyond the lease's end. A new leader gives each lease its whole time again, so after an outage of the
+// servers the session is still there, and no row has to change.
+func (u *Uplink) Renew(
+	ctx context.Context, lease raftstore.LeaseID, validUntil time.Time,
+) (left time.Duration, _ error) {
 	began := time.Now()
 	err := u.repeatCall(ctx, func(c *connection) (err error) {
 		patience := u.timings.Failover / 5 // the longest that an election should take
@@ -66,7 +68,8 @@ func (u *Uplink) SetAway(ctx context.Context, session uint64) (raftstore.LeaseIn
 // Remove deletes the node's row and key. The latter may end the connection before the reply.
 func (u *Uplink) Remove(ctx context.Context, session uint64) error {
 	u.isLeaving.Store(true)
-	if _, err := callWithin(ctx, u, u.timings.Lease, workerapi.Remove, workerapi.Session{Number: session}); !errors.Is(err, errLeft) {
+	_, err := callWithin(ctx, u, u.timings.Lease, workerapi.Remove, workerapi.Session{Number: session})
+	if !errors.Is(err, errLeft) {
 		return err
 	}
 	return nil

@@ -16,15 +16,17 @@ import (
 )
 
 const (
-	// MaxFetched limits the namespaces that a worker has fetched. The rest of feed.MaxNamespaces is for those that its Config names.
+	// MaxFetched limits the namespaces that a worker has fetched. The rest of feed.MaxNamespaces is for those that its
+	// Config names.
 	MaxFetched  = feed.MaxNamespaces / 2
 	maxFetching = 256
-	// emptyFor is how long a namespace without services is not asked for again. Any pod can make names up, so those are not kept.
+	// emptyFor is how long a namespace without services is not asked for again. Any pod can make names up, so those are
+	// not kept.
 	emptyFor = time.Second
 )
 
-// scope has the namespaces whose services the worker asks for because somebody has looked for one there. Those that it has got are in
-// the journal's header.
+// scope has the namespaces whose services the worker asks for because somebody has looked for one there. Those that it
+// has got are in the journal's header.
 type scope struct {
 	running sync.WaitGroup
 
@@ -39,7 +41,8 @@ func (s *scope) awaitFetches() {
 	s.running.Wait()
 }
 
-// Fetch is that of the worker's zone and Dialer. Without a server it waits for nothing: "example.com" comes here as the namespace "com".
+// Fetch is that of the worker's zone and Dialer. Without a server it waits for nothing: "example.com" comes here as the
+// namespace "com".
 func (u *Uplink) Fetch(namespace string) <-chan struct{} {
 	s, configured, c := &u.scope, u.cfg.Interest.Namespaces, u.current.Get()
 	if c == nil || slices.Contains(configured, feed.AllNamespaces) || slices.Contains(configured, namespace) {
@@ -84,7 +87,11 @@ func (u *Uplink) hasServices(namespace string) bool {
 	if u.cfg.Share.Revision() == 0 {
 		return false
 	}
-	for _, err := range u.cfg.Share.Range(u.life, raftstore.Range{Prefix: schema.Services + namespace + "/", Limit: 1, KeysOnly: true}) {
+	for _, err := range u.cfg.Share.Range(u.life, raftstore.Range{
+		Prefix:   schema.Services + namespace + "/",
+		Limit:    1,
+		KeysOnly: true,
+	}) {
 		return err == nil
 	}
 	return false

@@ -16,8 +16,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// Store is the servers' store as a worker may use it, as a table.Store. Most workers never do, so its client opens at the first call.
-// It is safe for concurrent use.
+// Store is the servers' store as a worker may use it, as a table.Store. Most workers never do, so its client opens at
+// the first call. It is safe for concurrent use.
 type Store struct {
 	uplink *Uplink
 	opened atomic.Pointer[client.Client]
@@ -29,7 +29,10 @@ func NewStore(u *Uplink) *Store {
 	s := &Store{uplink: u}
 	s.client = sync.OnceValue(func() *client.Client {
 		c, _ := client.Open(client.Config{ // each field is valid
-			Servers: []string{"server-of-worker:1"}, OnlyServers: true, Network: storeNetwork{uplink: u}, Timeout: min(u.timings.Lease, time.Minute),
+			Servers:     []string{"server-of-worker:1"},
+			OnlyServers: true,
+			Network:     storeNetwork{uplink: u},
+			Timeout:     min(u.timings.Lease, time.Minute),
 		})
 		s.opened.Store(c)
 		return c
@@ -68,17 +71,23 @@ func (s *Store) Get(ctx context.Context, key string, opts ...raftstore.ReadOptio
 }
 
 // Range is that of table.Store.
-func (s *Store) Range(ctx context.Context, r raftstore.Range, opts ...raftstore.ReadOption) iter.Seq2[raftstore.KV, error] {
+func (s *Store) Range(
+	ctx context.Context, r raftstore.Range, opts ...raftstore.ReadOption,
+) iter.Seq2[raftstore.KV, error] {
 	return s.client().Range(ctx, r, opts...)
 }
 
 // Watch is that of table.Store.
-func (s *Store) Watch(ctx context.Context, r raftstore.Range, opts ...raftstore.WatchOption) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
+func (s *Store) Watch(
+	ctx context.Context, r raftstore.Range, opts ...raftstore.WatchOption,
+) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
 	return s.client().Watch(ctx, r, opts...)
 }
 
 // Put is that of table.Store.
-func (s *Store) Put(ctx context.Context, key string, value []byte, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+func (s *Store) Put(
+	ctx context.Context, key string, value []byte, opts ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	return s.client().Put(ctx, key, value, opts...)
 }
 
@@ -88,7 +97,9 @@ func (s *Store) Delete(ctx context.Context, key string, opts ...raftstore.WriteO
 }
 
 // Update is that of table.Store.
-func (s *Store) Update(ctx context.Context, f func(*raftstore.Tx) error, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+func (s *Store) Update(
+	ctx context.Context, f func(*raftstore.Tx) error, opts ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
 	return s.client().Update(ctx, f, opts...)
 }
 

@@ -1,5 +1,5 @@
-// Package uplink is a worker's side of its server: the one connection, which moves to another server when it fails, the share that
-// comes through it, and the calls that go. ../feed/DESIGN.md has the reasons.
+// Package uplink is a worker's side of its server: the one connection, which moves to another server when it fails, the
+// share that comes through it, and the calls that go. ../feed/DESIGN.md has the reasons.
 package uplink
 
 import (
@@ -42,14 +42,16 @@ type Config struct {
 	Interest feed.Interest
 	// WaitLocally waits until the node's data planes have reached a revision.
 	WaitLocally func(ctx context.Context, rev uint64) error
-	// CutOff is called after each failure to find a server. It may change the share, which the next server puts right. It may be nil.
+	// CutOff is called after each failure to find a server. It may change the share, which the next server puts right.
+	// It may be nil.
 	CutOff func()
 	// ServeRequest gets each stream that a server opens.
 	ServeRequest func(context.Context, net.Conn)
 	Logger       *slog.Logger
 }
 
-// Uplink is safe for concurrent use. Its calls wait for a server, and are repeated on the next, until their context ends or Run does.
+// Uplink is safe for concurrent use. Its calls wait for a server, and are repeated on the next, until their context
+// ends or Run does.
 type Uplink struct {
 	cfg      Config
 	timings  timing.Timings
@@ -75,11 +77,17 @@ type connection struct {
 }
 
 // ErrRestored ends a worker whose revisions mean nothing to its servers. Its journal has to go.
-var ErrRestored = fmt.Errorf("cluster: the servers have been restored from a backup; open the worker again: %w", raftstore.ErrCluster)
+var ErrRestored = fmt.Errorf("cluster: the servers have been restored from a backup; open the worker again: %w",
+	raftstore.ErrCluster)
 
 // New returns an uplink that does nothing until Run is called.
 func New(cfg Config) *Uplink {
-	u := &Uplink{cfg: cfg, timings: timing.For(cfg.Hello.Failover), slots: make(chan struct{}, 256), shunned: map[string]bool{}}
+	u := &Uplink{
+		cfg:     cfg,
+		timings: timing.For(cfg.Hello.Failover),
+		slots:   make(chan struct{}, 256),
+		shunned: map[string]bool{},
+	}
 	u.cfg.Hello.Version = workerapi.Version
 	u.life, u.end = context.WithCancelCause(context.Background())
 	u.scope.fetching = map[string]chan struct{}{}
@@ -92,8 +100,12 @@ func (u *Uplink) Run(ctx context.Context) (fault error) {
 	if u.cfg.Credentials.Cluster() == "" {
 		fault = u.presentToken(ctx)
 	}
-	// The longest pause is within the lease that a new leader gives. A shorter one has thousands crowd the servers while those load.
-	for pause := (retry.Backoff{First: u.timings.Heartbeat / 2, Max: min(u.timings.Lease, 10*time.Second)}); fault == nil; {
+	// The longest pause is within the lease that a new leader gives. A shorter one has thousands crowd the servers
+	// while those load.
+	for pause := (retry.Backoff{
+		First: u.timings.Heartbeat / 2,
+		Max:   min(u.timings.Lease, 10*time.Second),
+	}); fault == nil; {
 		began := time.Now()
 		c, err := u.connectToServer(ctx)
 		if err == nil {
@@ -105,7 +117,8 @@ func (u *Uplink) Run(ctx context.Context) (fault error) {
 		if c.Link != nil && time.Since(began) > u.timings.Lease {
 			pause.Reset()
 		}
-		if fault == nil && !retry.Sleep(ctx, rand.N(pause.Next())) { // so the workers of a dead server do not come all at once
+		if fault == nil && !retry.Sleep(ctx, rand.N(pause.Next())) {
+			// So the workers of a dead server do not come all at once.
 			break
 		}
 	}
@@ -131,7 +144,8 @@ func (u *Uplink) judgeFailure(ctx context.Context, c *connection, err error) err
 		return nil
 	case errors.Is(err, trust.ErrUnknown) && c.Cluster != u.cfg.Credentials.Cluster(): // it has joined after the backup
 		if err := u.presentToken(ctx); err != nil {
-			return fmt.Errorf("%w; the backup lacks this worker, so it needs a new token for its name: %w", ErrRestored, err)
+			return fmt.Errorf("%w; the backup lacks this worker, so it needs a new token for its name: %w",
+				ErrRestored, err)
 		}
 		return nil
 	case errors.Is(err, trust.ErrUnknown), errors.Is(err, trust.ErrRevoked):
@@ -235,7 +249,8 @@ func (u *Uplink) Revision() raftstore.Revision {
 	return max(promised, u.cfg.Share.Revision())
 }
 
-// WaitRevision waits until the share has reached a revision. A feed is silent about those that do not concern it, unless it is asked.
+// WaitRevision waits until the share has reached a revision. A feed is silent about those that do not concern it,
+// unless it is asked.
 func (u *Uplink) WaitRevision(ctx context.Context, rev raftstore.Revision) error {
 	if rev > u.Revision() {
 		if _, err := u.notePromise(Call(ctx, u, workerapi.Sync, rev)); err != nil {

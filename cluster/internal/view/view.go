@@ -48,7 +48,8 @@ func Open(ctx context.Context, store table.Store, t *state.Tables) (v *View, err
 	}
 	v.caches = append(v.caches, v.Pods)
 	err = errors.Join(
-		addCache(ctx, v, &v.Claims, t.Claims.Table), addCache(ctx, v, &v.Nodes, t.Nodes), addCache(ctx, v, &v.Services, t.Services),
+		addCache(ctx, v, &v.Claims, t.Claims.Table), addCache(ctx, v, &v.Nodes, t.Nodes),
+		addCache(ctx, v, &v.Services, t.Services),
 		addCache(ctx, v, &v.Volumes, table.NewOn[workload.PersistentVolume](store, t.PersistentVolumes.Prefix())),
 		addCache(ctx, v, &v.Slices, t.Slices), addCache(ctx, v, &v.Namespaces, t.Namespaces),
 		addCache(ctx, v, &v.Policies, t.Policies), addCache(ctx, v, &v.ClusterPolicies, t.ClusterPolicies))
@@ -65,7 +66,9 @@ func Open(ctx context.Context, store table.Store, t *state.Tables) (v *View, err
 // localWatches begin with what the replica has, however old that is.
 type localWatches struct{ table.Store }
 
-func (s localWatches) Watch(ctx context.Context, r raftstore.Range, opts ...raftstore.WatchOption) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
+func (s localWatches) Watch(
+	ctx context.Context, r raftstore.Range, opts ...raftstore.WatchOption,
+) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
 	return s.Store.Watch(ctx, r, append(opts, raftstore.Local())...)
 }
 
@@ -77,8 +80,8 @@ func addCache[T any](ctx context.Context, v *View, into **table.Cache[T], t *tab
 	return err
 }
 
-// WaitRevision waits until all caches have reached a revision. Without it, the watch of a table that the revision did not touch
-// would report it only after a while.
+// WaitRevision waits until all caches have reached a revision. Without it, the watch of a table that the revision did
+// not touch would report it only after a while.
 func (v *View) WaitRevision(ctx context.Context, rev raftstore.Revision) error {
 	for _, c := range v.caches {
 		if err := c.WaitRevision(ctx, rev); err != nil {

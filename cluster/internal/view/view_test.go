@@ -19,7 +19,8 @@ func TestOpenHasThePodsThatTheReplicaLacked(t *testing.T) {
 			}
 		}
 		tables := state.NewTables(state.Config{Store: behind})
-		if _, err := leader.Put(t.Context(), tables.Pods.Prefix()+"a/p", []byte(`{"namespace":"a","name":"p"}`)); err != nil {
+		if _, err := leader.Put(t.Context(), tables.Pods.Prefix()+"a/p",
+			[]byte(`{"namespace":"a","name":"p"}`)); err != nil {
 			t.Fatal(err)
 		}
 		time.AfterFunc(100*time.Millisecond, c.Heal)

@@ -21,7 +21,8 @@ const (
 	blockSize    = 4096
 	minImageSize = 16 << 20 // a smaller file system has no journal
 
-	// ext4ResizeFS is EXT4_IOC_RESIZE_FS, _IOW('f', 16, __u64). The direction's bits, which vary by architecture, come from another _IOW.
+	// ext4ResizeFS is EXT4_IOC_RESIZE_FS, _IOW('f', 16, __u64). The direction's bits, which vary by architecture, come
+	// from another _IOW.
 	ext4ResizeFS = unix.FS_IOC_SETFLAGS&0xe0000000 | 8<<16 | 'f'<<8 | 16
 )
 
@@ -66,8 +67,8 @@ func runTool(ctx context.Context, name string, args ...string) error {
 	return nil
 }
 
-// replaceImage has fill write a new image, which takes the place of the old one only when it is whole. Each attempt has a directory
-// of its own, since the tools of a node process that was killed may still run.
+// replaceImage has fill write a new image, which takes the place of the old one only when it is whole. Each attempt has
+// a directory of its own, since the tools of a node process that was killed may still run.
 func (l local) replaceImage(size int64, fill func(f *os.File) error) error {
 	if err := errors.Join(rmtree.Remove(l.join("new")), os.MkdirAll(l.join("new"), 0o700)); err != nil {
 		return err
@@ -105,13 +106,15 @@ func (l local) makeImage(ctx context.Context, size int64) error {
 		if err := os.MkdirAll(filepath.Join(content, filepath.Base(l.data())), 0o755); err != nil {
 			return err
 		}
-		return runTool(ctx, "mkfs.ext4", "-qF", "-m0", fmt.Sprint("-b", blockSize), "-Enodiscard,lazy_itable_init=0", "-d", content, f.Name())
+		return runTool(ctx, "mkfs.ext4", "-qF", "-m0", fmt.Sprint("-b", blockSize), "-Enodiscard,lazy_itable_init=0",
+			"-d", content, f.Name())
 	})
 }
 
 var errImageInUse = errors.New("it grows when no pod has it mounted")
 
-// growImage asks the kernel if the image is mounted. Otherwise it grows a copy, since resize2fs does not survive a power cut.
+// growImage asks the kernel if the image is mounted. Otherwise it grows a copy, since resize2fs does not survive a
+// power cut.
 func (l local) growImage(ctx context.Context, size int64) error {
 	size = imageSize(size)
 	if l.isMounted() {
@@ -136,7 +139,8 @@ func (l local) growImage(ctx context.Context, size int64) error {
 			return err
 		}
 		err = runTool(ctx, "e2fsck", "-fp", f.Name())
-		if exit, ended := errors.AsType[*exec.ExitError](err); err != nil && (!ended || exit.ExitCode() != 1) { // 1: it has repaired
+		if exit, ended := errors.AsType[*exec.ExitError](err); err != nil && (!ended || exit.ExitCode() != 1) {
+			// 1: it has repaired.
 			return err
 		}
 		return runTool(ctx, "resize2fs", f.Name())
@@ -174,7 +178,8 @@ func (l local) growMounted(size int64) error {
 		return os.NewSyscallError("LOOP_SET_CAPACITY", err)
 	}
 	blocks := uint64(size / blockSize)
-	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, top.Fd(), ext4ResizeFS, uintptr(unsafe.Pointer(&blocks))); errno != 0 {
+	_, _, errno := unix.Syscall(unix.SYS_IOCTL, top.Fd(), ext4ResizeFS, uintptr(unsafe.Pointer(&blocks)))
+	if errno != 0 {
 		return fmt.Errorf("%w, since the kernel refuses: %w", errImageInUse, errno)
 	}
 	return os.NewSyscallError("syncfs", unix.Syncfs(int(top.Fd())))
@@ -186,8 +191,8 @@ func mayResize() bool {
 	return err == nil && sets[0].Effective&(1<<unix.CAP_SYS_RESOURCE) != 0
 }
 
-// lockImage opens the image, unless a loop device has it. The device holds the open file, and so its lock, whichever mount namespace
-// keeps it alive. Two devices for one image would be two file systems that overwrite each other.
+// lockImage opens the image, unless a loop device has it. The device holds the open file, and so its lock, whichever
+// mount namespace keeps it alive. Two devices for one image would be two file systems that overwrite each other.
 func (l local) lockImage() (*os.File, error) {
 	f, err := os.OpenFile(l.image(), os.O_RDWR, 0)
 	if err != nil {
@@ -220,8 +225,10 @@ func (l local) mount() error {
 	if err := os.MkdirAll(l.mountPoint(), 0o755); err != nil {
 		return err
 	}
-	// Zeroing inode tables in the background would make holes in the image. Writing on after an error would spread the damage.
-	if err := unix.Mount(device.Name(), l.mountPoint(), "ext4", unix.MS_NODEV, "noinit_itable,errors=remount-ro"); err != nil {
+	// Zeroing inode tables in the background would make holes in the image. Writing on after an error would spread the
+	// damage.
+	err = unix.Mount(device.Name(), l.mountPoint(), "ext4", unix.MS_NODEV, "noinit_itable,errors=remount-ro")
+	if err != nil {
 		return &fs.PathError{Op: "mount", Path: l.image(), Err: err}
 	}
 	return nil

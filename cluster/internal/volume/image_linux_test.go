@@ -42,14 +42,18 @@ func withLoopDevices(t *testing.T, test func()) {
 type node string
 
 func (n node) driver() *persistent {
-	return newPersistent(PersistentConfig{Dir: filepath.Join(string(n), "volumes"), Pods: poddir.Root(filepath.Join(string(n), "pods"))})
+	return newPersistent(PersistentConfig{
+		Dir:  filepath.Join(string(n), "volumes"),
+		Pods: poddir.Root(filepath.Join(string(n), "pods")),
+	})
 }
 
 func (n node) volume() local { return n.driver().local("v") }
 
 func (n node) start(pod string, size int64) error {
 	s, v := n.driver(), workload.PersistentVolume{Driver: workload.LoopDriver, Handle: "v", Size: size}
-	return errors.Join(os.MkdirAll(s.Pods.Of("default/"+pod), 0o755), s.open(context.Background(), n.volume(), v, "default/"+pod))
+	return errors.Join(os.MkdirAll(s.Pods.Of("default/"+pod), 0o755),
+		s.open(context.Background(), n.volume(), v, "default/"+pod))
 }
 
 func (n node) stop(pod string) error {
@@ -105,7 +109,8 @@ func TestImageHasOneDeviceAndOutlivesItsMount(t *testing.T) {
 
 const cycleEnv = "CLUSTERPARTS_VOLUME_CYCLE"
 
-// TestMain, in the process that is killed, takes a volume through its life again and again, and says what it has stored.
+// TestMain, in the process that is killed, takes a volume through its life again and again, and says what it has
+// stored.
 func TestMain(m *testing.M) {
 	n := node(os.Getenv(cycleEnv))
 	if n == "" {
@@ -182,7 +187,10 @@ func TestImageGrowsWhileItIsMounted(t *testing.T) {
 			t.Errorf("20 MiB in 16: %v", err)
 		}
 		for _, size := range []int64{48*mib + 1, 160 * mib} { // within the first block group, and beyond it
-			check(t, n.driver().grow(t.Context(), l, workload.PersistentVolume{Driver: workload.LoopDriver, Size: size}))
+			check(t, n.driver().grow(t.Context(), l, workload.PersistentVolume{
+				Driver: workload.LoopDriver,
+				Size:   size,
+			}))
 			_, err := rows.Write(make([]byte, 20*mib))
 			check(t, err, rows.Sync())
 			if l.capacity(t) < size*3/4 || l.notedSize() != size {
@@ -201,7 +209,8 @@ func TestImageThatGrewHalfWayHasTheSizeThatIsNoted(t *testing.T) {
 		l := n.volume()
 		check(t, n.start("a", 16*mib), n.stop("a"))
 		n.awaitNoDevice(t)
-		check(t, os.Truncate(l.image(), 64*mib), n.start("a", 48*mib)) // the kernel has refused 64, and some was taken back
+		// The kernel has refused 64, and some was taken back.
+		check(t, os.Truncate(l.image(), 64*mib), n.start("a", 48*mib))
 		if l.capacity(t) < 36*mib {
 			t.Errorf("of %d bytes it has %d", l.notedSize(), l.capacity(t))
 		}

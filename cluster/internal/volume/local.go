@@ -13,7 +13,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
 
-// local is the directory of a volume of a built-in driver. All that the node knows of it is in there, so it may die at any point.
+// local is the directory of a volume of a built-in driver. All that the node knows of it is in there, so it may die at
+// any point.
 type local string
 
 func (l local) join(names ...string) string {
@@ -23,7 +24,8 @@ func (l local) join(names ...string) string {
 func (l local) image() string      { return l.join("image") }
 func (l local) mountPoint() string { return l.join("fs") }
 
-// data is what pods get. It has no lost+found, which databases refuse, and it does not exist while the image is not mounted.
+// data is what pods get. It has no lost+found, which databases refuse, and it does not exist while the image is not
+// mounted.
 func (l local) data() string { return l.join("fs", "data") }
 
 // notedSize returns a size that the image is known to have reached.
@@ -55,7 +57,9 @@ func (l local) hasUsers(pods poddir.Root, except ...string) bool {
 	users, _ := os.ReadDir(l.join("users")) // there may be none
 	return slices.ContainsFunc(users, func(user fs.DirEntry) bool {
 		_, err := os.Lstat(pods.Of(user.Name()))
-		return !errors.Is(err, fs.ErrNotExist) && !slices.ContainsFunc(except, func(key string) bool { return poddir.Name(key) == user.Name() })
+		return !errors.Is(err, fs.ErrNotExist) && !slices.ContainsFunc(except, func(key string) bool {
+			return poddir.Name(key) == user.Name()
+		})
 	})
 }
 

@@ -11,7 +11,8 @@ import (
 
 const loopControl = "/dev/loop-control"
 
-// attachLoop returns a new loop device for a file. The kernel frees it when it is neither open nor mounted, so none can leak.
+// attachLoop returns a new loop device for a file. The kernel frees it when it is neither open nor mounted, so none can
+// leak.
 func attachLoop(image *os.File) (*os.File, error) {
 	control, err := os.OpenFile(loopControl, os.O_RDWR, 0)
 	if err != nil {
@@ -50,7 +51,8 @@ func findLoop(image *os.File) (*os.File, error) {
 		if err != nil {
 			continue
 		}
-		if info, err := unix.IoctlLoopGetStatus64(int(device.Fd())); err == nil && info.Inode == stat.Ino && info.Device == uint64(stat.Dev) { //nolint:unconvert // its type varies
+		if info, err := unix.IoctlLoopGetStatus64(int(device.Fd())); err == nil && info.Inode == stat.Ino &&
+			info.Device == uint64(stat.Dev) { //nolint:unconvert // its type varies
 			return device, nil
 		}
 		device.Close()

@@ -49,7 +49,12 @@ type persistent struct {
 }
 
 func newPersistent(cfg PersistentConfig) *persistent {
-	return &persistent{PersistentConfig: cfg, own: mirror.New(cfg.Own), started: make(chan struct{}), due: map[string]bool{}}
+	return &persistent{
+		PersistentConfig: cfg,
+		own:              mirror.New(cfg.Own),
+		started:          make(chan struct{}),
+		due:              map[string]bool{},
+	}
 }
 
 func (s *persistent) start(cluster string) {
@@ -95,7 +100,8 @@ func (v *Volumes) LastStep() runner.Step {
 			case pv.Other != "":
 				return fmt.Errorf("volume %s is of the kind %s, which is not supported", pv.Name, pv.Other)
 			default:
-				return fmt.Errorf("volume %s needs the driver %s, which has not provided it on this node", pv.Name, pv.Driver)
+				return fmt.Errorf("volume %s needs the driver %s, which has not provided it on this node",
+					pv.Name, pv.Driver)
 			}
 		}
 		return nil
@@ -266,8 +272,8 @@ func (s *persistent) tend(ctx context.Context, v workload.PersistentVolume) erro
 	return errors.Join(err, s.Report(ctx, v.Name, func(s *workload.VolumeStatus) { s.Size, s.Message = size, message }))
 }
 
-// forgetStrays returns the directories that belong to no volume of this node. It removes the records of those whose row was deleted, so
-// that no restore brings that back.
+// forgetStrays returns the directories that belong to no volume of this node. It removes the records of those whose row
+// was deleted, so that no restore brings that back.
 func (s *persistent) forgetStrays() (dirs []string) {
 	entries, _ := os.ReadDir(s.Dir) // there may be none
 	known := s.listHandles()
@@ -275,7 +281,8 @@ func (s *persistent) forgetStrays() (dirs []string) {
 		if known[entry.Name()] {
 			continue
 		}
-		_ = s.withLocal(context.Background(), entry.Name(), func(l local) error { // a record that stays is tried again at the next start
+		_ = s.withLocal(context.Background(), entry.Name(), func(l local) error {
+			// A record that stays is tried again at the next start.
 			dirs = append(dirs, string(l))
 			if r, err := ReadRecord(string(l)); err != nil || r.Cluster != s.cluster || s.listHandles()[entry.Name()] {
 				return err

@@ -36,7 +36,8 @@ func TestVolumesThatOthersUseAreMarked(t *testing.T) {
 		ofClaim := func(string) (workload.PersistentVolume, bool) { return c.volume, true }
 		v := &Volumes{persistent: &persistent{PersistentConfig: PersistentConfig{OfClaim: ofClaim}}}
 		r := runner.Running{Pod: workload.Pod{Claims: []string{"a"}}, Volumes: map[string]string{"a": "/a"}}
-		if err := v.LastStep().Prepare(t.Context(), &r); err != nil || slices.Contains(r.KeepPermissions, "a") != c.marked {
+		err := v.LastStep().Prepare(t.Context(), &r)
+		if err != nil || slices.Contains(r.KeepPermissions, "a") != c.marked {
 			t.Errorf("%s: %q (%v)", name, r.KeepPermissions, err)
 		}
 	}

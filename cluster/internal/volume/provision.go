@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// Provision makes the directories of a pod's new claims. One that was made before and is missing is not made again, since the pod would
-// take it for its data: then lost says so.
+// Provision makes the directories of a pod's new claims. One that was made before and is missing is not made again,
+// since the pod would take it for its data: then lost says so.
 func (v *Volumes) Provision(p *workload.Pod) (lost string, err error) {
 	for _, name := range p.Claims {
 		row, here := v.claims.Get(p.Namespace + "/" + name)
@@ -27,7 +27,8 @@ func (v *Volumes) Provision(p *workload.Pod) (lost string, err error) {
 		switch _, err = os.Stat(dir); {
 		case !errors.Is(err, fs.ErrNotExist):
 		case row.Value.Status.Provisioned || mayHaveBeenUsed(row, p):
-			return fmt.Sprintf("claim %s has lost its data: bring %s back on node %s, or create it empty", row.Value.Key(), dir, v.cfg.Node), nil
+			return fmt.Sprintf("claim %s has lost its data: bring %s back on node %s, or create it empty",
+				row.Value.Key(), dir, v.cfg.Node), nil
 		default:
 			err = makeDurably(dir)
 			chans.Signal(v.unmarked)
@@ -39,11 +40,12 @@ func (v *Volumes) Provision(p *workload.Pod) (lost string, err error) {
 	return "", nil
 }
 
-// mayHaveBeenUsed is for a claim without the note that it has a directory, which earlier versions do not write. One of theirs is known
-// to be new only if it came to this node with the pod, and the pod has not run yet.
+// mayHaveBeenUsed is for a claim without the note that it has a directory, which earlier versions do not write. One of
+// theirs is known to be new only if it came to this node with the pod, and the pod has not run yet.
 func mayHaveBeenUsed(claim mirror.Row[workload.Claim], p *workload.Pod) bool {
 	cameEarlier := claim.Revision <= p.Status.Placement
-	return p.Status.Phase == workload.Running || cameEarlier && (!claim.Value.Status.New || !p.Status.ReadySince.IsZero())
+	return p.Status.Phase == workload.Running ||
+		cameEarlier && (!claim.Value.Status.New || !p.Status.ReadySince.IsZero())
 }
 
 // makeDurably sees to it that a power cut does not look like a loss.
@@ -65,7 +67,8 @@ func syncParents(dir string) {
 	}
 }
 
-// markProvisioned notes in their rows which claims have a directory, also those that an earlier version has made. No pod waits for it.
+// markProvisioned notes in their rows which claims have a directory, also those that an earlier version has made. No
+// pod waits for it.
 func (v *Volumes) markProvisioned(ctx context.Context) {
 	for {
 		select {

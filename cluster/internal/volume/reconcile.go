@@ -20,8 +20,9 @@ type Ledger interface {
 
 // Survey is what the store wants to know of a node's disk.
 type Survey struct {
-	Cluster  string            `json:"cluster"`            // the store's ID, which a restore changes
-	Deleted  map[string]uint64 `json:"deleted,omitempty"`  // claims that were deleted while the node had no row, with the revision
+	Cluster string `json:"cluster"` // the store's ID, which a restore changes
+	// Claims that were deleted while the node had no row, with the revision.
+	Deleted  map[string]uint64 `json:"deleted,omitempty"`
 	Rivals   []string          `json:"rivals,omitempty"`   // claims with a directory here and on other nodes
 	Attached []string          `json:"attached,omitempty"` // volumes that a backup has on this node
 }
@@ -62,15 +63,17 @@ const (
 	RowRefused     = "rowRefused"
 )
 
-// Reconcile makes the store and the node's directories of claims and volumes agree, before the node first joins. They differ after a
-// restore, and after the node was forgotten. csiDir has the records of the CSI volumes that are mounted. No directory that could be
-// adopted goes meanwhile: until the node has joined this cluster, each claim counts as in use.
+// Reconcile makes the store and the node's directories of claims and volumes agree, before the node first joins. They
+// differ after a restore, and after the node was forgotten. csiDir has the records of the CSI volumes that are mounted.
+// No directory that could be adopted goes meanwhile: until the node has joined this cluster, each claim counts as in
+// use.
 func (v *Volumes) Reconcile(ctx context.Context, l Ledger, csiDir string) error {
 	s, err := l.Survey(ctx)
 	if err != nil {
 		return err
 	}
-	recorded, err := v.enterRecords(ctx, l, s.Cluster, slices.Concat(listEntries(v.persistent.Dir), listEntries(csiDir)))
+	recorded, err := v.enterRecords(ctx, l, s.Cluster,
+		slices.Concat(listEntries(v.persistent.Dir), listEntries(csiDir)))
 	if err != nil {
 		return err
 	}
@@ -83,7 +86,9 @@ func (v *Volumes) Reconcile(ctx context.Context, l Ledger, csiDir string) error 
 	for _, f := range []Finding{
 		{Kind: Unmounted, Keys: slices.DeleteFunc(s.Attached, func(name string) bool { return recorded[name] })},
 		{Kind: MovedAside, Keys: moved},
-		{Kind: Present, Keys: slices.DeleteFunc(v.listDirectories(), func(key string) bool { return s.Deleted[key] != 0 })},
+		{Kind: Present, Keys: slices.DeleteFunc(v.listDirectories(), func(key string) bool {
+			return s.Deleted[key] != 0
+		})},
 		{Kind: Missing, Keys: slices.DeleteFunc(s.Rivals, v.hasDirectory)},
 	} {
 		for keys := range slices.Chunk(f.Keys, MaxKeys) {
@@ -98,9 +103,11 @@ func (v *Volumes) Reconcile(ctx context.Context, l Ledger, csiDir string) error 
 	return nil
 }
 
-// enterRecords tells a restored store what has become of the node's persistent volumes since the backup. Until all nodes have, no claim
-// is bound and no CSI driver is called.
-func (v *Volumes) enterRecords(ctx context.Context, l Ledger, cluster string, dirs []string) (recorded map[string]bool, _ error) {
+// enterRecords tells a restored store what has become of the node's persistent volumes since the backup. Until all
+// nodes have, no claim is bound and no CSI driver is called.
+func (v *Volumes) enterRecords(
+	ctx context.Context, l Ledger, cluster string, dirs []string,
+) (recorded map[string]bool, _ error) {
 	recorded = map[string]bool{}
 	for _, dir := range dirs {
 		r, err := ReadRecord(dir)
@@ -140,15 +147,19 @@ func (v *Volumes) enterFinding(ctx context.Context, l Ledger, f Finding) error {
 	for _, w := range warnings {
 		switch w.What {
 		case ClaimAdopted:
-			log.Warn("a directory belongs to no claim, and becomes the claim of its name; delete that if its data is not wanted", "claim", w.Claim)
+			log.Warn("a directory belongs to no claim, and becomes the claim of its name; delete that if its data is not wanted",
+				"claim", w.Claim)
 		case ClaimKept:
-			log.Warn("the deletion of a claim is called off, since its directory may be newer than the backup; delete it again if its data is not wanted", "claim", w.Claim)
+			log.Warn("the deletion of a claim is called off, since its directory may be newer than the backup; delete it again if its data is not wanted",
+				"claim", w.Claim)
 		case ClaimContested:
 			log.Warn("another node has a directory of this claim too, so its pods wait", "claim", w.Claim)
 		case RowRestored:
-			log.Warn("a volume that the store lacks is put again, and is kept when its claim is deleted", "volume", known.Name, "claim", known.Status.Claim)
+			log.Warn("a volume that the store lacks is put again, and is kept when its claim is deleted",
+				"volume", known.Name, "claim", known.Status.Claim)
 		case RowKept:
-			log.Warn("the deletion of a volume is called off, since it may have been used after the backup", "volume", known.Name)
+			log.Warn("the deletion of a volume is called off, since it may have been used after the backup",
+				"volume", known.Name)
 		case RowRefused:
 			log.Warn("the store does not take a worker's word for a volume; its data stays, so put the volume if it is missing",
 				"volume", known.Name, "claim", known.Status.Claim, "driver", known.Driver, "handle", known.Handle)

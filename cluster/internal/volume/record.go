@@ -12,8 +12,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 )
 
-// Record is a node's copy of the row of a volume that it stores, or of a CSI volume that it may have mounted. It is in the volume's
-// directory. After a restore it is newer than the row.
+// Record is a node's copy of the row of a volume that it stores, or of a CSI volume that it may have mounted. It is in
+// the volume's directory. After a restore it is newer than the row.
 type Record struct {
 	Version int    `json:"version"`
 	Cluster string `json:"cluster"`        // the store's, which a restore changes
@@ -43,7 +43,8 @@ func ReadRecord(dir string) (r Record, err error) {
 	}
 	switch err := json.Unmarshal(data, &r); {
 	case r.Version > recordVersion:
-		return Record{}, fmt.Errorf("%s has format version %d, and this program reads %d", dir, r.Version, recordVersion)
+		return Record{}, fmt.Errorf("%s has format version %d, and this program reads %d",
+			dir, r.Version, recordVersion)
 	case err != nil || r.Volume.Name == "":
 		return Record{}, fs.ErrNotExist
 	}

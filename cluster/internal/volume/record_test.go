@@ -22,7 +22,8 @@ func TestRecordsOfEachVersion(t *testing.T) {
 		return ReadRecord(dir)
 	}
 	r, err := read(recordOfVersion1)
-	if err != nil || r.Cluster != "c" || r.Boot != "b" || r.Volume.Handle != "h" || r.Volume.Status.Claim != "default/a" || r.Attachment().Since != 7 {
+	if err != nil || r.Cluster != "c" || r.Boot != "b" || r.Volume.Handle != "h" ||
+		r.Volume.Status.Claim != "default/a" || r.Attachment().Since != 7 {
 		t.Errorf("%+v, %v", r, err)
 	}
 	for _, damaged := range []string{"", "{}", recordOfVersion1[:40]} {

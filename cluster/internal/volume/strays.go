@@ -35,8 +35,9 @@ func (v *Volumes) hasDirectory(key string) bool {
 	return err == nil && info.IsDir()
 }
 
-// setAside moves the directory of a claim that was deleted at a revision out of a new claim's way, and reports whether the name is
-// free. It removes nothing: this may be another machine than the one that had the claim, with data that its operator has brought.
+// setAside moves the directory of a claim that was deleted at a revision out of a new claim's way, and reports whether
+// the name is free. It removes nothing: this may be another machine than the one that had the claim, with data that its
+// operator has brought.
 func (v *Volumes) setAside(key string, rev uint64) bool {
 	dir, aside := v.dirOfKey(key), filepath.Join(v.cfg.Dir, setAsideDir, fmt.Sprint(poddir.Name(key), ".", rev))
 	if _, err := os.Lstat(dir); errors.Is(err, fs.ErrNotExist) {
@@ -47,16 +48,20 @@ func (v *Volumes) setAside(key string, rev uint64) bool {
 		err = os.Rename(dir, aside)
 	}
 	if err != nil {
-		v.cfg.Logger.Warn("the directory of a deleted claim is in the way: remove it, or a new claim of that name gets its data", "claim", key, "dir", dir, "error", err)
+		v.cfg.Logger.Warn(
+			"the directory of a deleted claim is in the way: remove it, or a new claim of that name gets its data",
+			"claim", key, "dir", dir, "error", err,
+		)
 		return false
 	}
 	syncParents(dir)
-	v.cfg.Logger.Warn("the directory of a claim that was deleted without this node is set aside", "claim", key, "dir", aside)
+	v.cfg.Logger.Warn("the directory of a claim that was deleted without this node is set aside",
+		"claim", key, "dir", aside)
 	return true
 }
 
-// Start is called whenever the node has joined the cluster with that ID, and knows its claims and volumes. It lets the work on volumes
-// begin, and names the directories that have no row on this node.
+// Start is called whenever the node has joined the cluster with that ID, and knows its claims and volumes. It lets the
+// work on volumes begin, and names the directories that have no row on this node.
 func (v *Volumes) Start(cluster string) {
 	v.persistent.start(cluster)
 	for _, dir := range v.persistent.forgetStrays() {
@@ -64,7 +69,8 @@ func (v *Volumes) Start(cluster string) {
 	}
 	for _, key := range v.listDirectories() {
 		if _, here := v.claims.Get(key); !here {
-			v.cfg.Logger.Warn("a directory belongs to no claim on this node, and is kept", "claim", key, "dir", v.dirOfKey(key))
+			v.cfg.Logger.Warn("a directory belongs to no claim on this node, and is kept",
+				"claim", key, "dir", v.dirOfKey(key))
 		}
 	}
 }

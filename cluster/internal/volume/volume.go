@@ -1,4 +1,5 @@
-// Package volume keeps the directories of the claims that are on a node, and its persistent volumes that need no CSI driver.
+// Package volume keeps the directories of the claims that are on a node, and its persistent volumes that need no CSI
+// driver.
 package volume
 
 import (
@@ -44,7 +45,11 @@ type Volumes struct {
 // New returns volumes that know no claim until Run is called.
 func New(cfg Config) *Volumes {
 	return &Volumes{
-		cfg: cfg, claims: mirror.New(cfg.Claims), persistent: newPersistent(cfg.Persistent), unmarked: make(chan struct{}, 1), removing: map[string]bool{},
+		cfg:        cfg,
+		claims:     mirror.New(cfg.Claims),
+		persistent: newPersistent(cfg.Persistent),
+		unmarked:   make(chan struct{}, 1),
+		removing:   map[string]bool{},
 	}
 }
 
@@ -77,8 +82,8 @@ func (v *Volumes) Dirs(p *workload.Pod) (dirs map[string]string) {
 
 func (v *Volumes) dirOf(c workload.Claim) string { return v.dirOfKey(c.Key()) }
 
-// Run follows the claims until ctx or their watch ends, and removes the directories of those that were deleted. A claim that is
-// merely missing keeps its data, since that is also how an emptied or restored store looks.
+// Run follows the claims until ctx or their watch ends, and removes the directories of those that were deleted. A claim
+// that is merely missing keeps its data, since that is also how an emptied or restored store looks.
 func (v *Volumes) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()

@@ -20,7 +20,9 @@ const (
 func CheckAttributes(a state.NodeAttributes) error {
 	errs := validation.FieldErrors{Object: "cluster.Config"}
 	if data, _ := json.Marshal(a); len(data) > maxAttributeBytes || len(a.Tunnel) > maxTunnelBytes {
-		errs.Addf("Labels", "and the node's other attributes have %d bytes; they must have at most %d, and its tunnel %d", len(data), maxAttributeBytes, maxTunnelBytes)
+		errs.Addf("Labels",
+			"and the node's other attributes have %d bytes; they must have at most %d, and its tunnel %d",
+			len(data), maxAttributeBytes, maxTunnelBytes)
 		return errs.Err()
 	}
 	if data, _ := json.Marshal(a.Labels); len(data) > maxLabelBytes {
@@ -29,9 +31,15 @@ func CheckAttributes(a state.NodeAttributes) error {
 	isUnusable := func(a netip.Addr) bool {
 		return !a.IsValid() || a.IsUnspecified() || a.IsMulticast() || a.Is4In6() || a.Zone() != ""
 	}
-	if n := len(a.Addrs); n == 0 || n > 2 || n == 2 && a.Addrs[0].Is4() == a.Addrs[1].Is4() || slices.ContainsFunc(a.Addrs, isUnusable) {
+	n := len(a.Addrs)
+	if n == 0 || n > 2 || n == 2 && a.Addrs[0].Is4() == a.Addrs[1].Is4() || slices.ContainsFunc(a.Addrs, isUnusable) {
 		errs.Addf("Advertise", "is %v; must be a machine's address, and at most one of the other family", a.Addrs)
 	}
-	errs.AddErrors("", scheduler.Node{Name: "node", Labels: a.Labels, Allocatable: a.Resources, Taints: a.Taints}.Validate())
+	errs.AddErrors("", scheduler.Node{
+		Name:        "node",
+		Labels:      a.Labels,
+		Allocatable: a.Resources,
+		Taints:      a.Taints,
+	}.Validate())
 	return errs.Err()
 }

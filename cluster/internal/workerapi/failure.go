@@ -50,7 +50,11 @@ func Describe(err error) *Failure {
 	}
 	f := &Failure{Text: events.Shorten(err.Error())}
 	if fault, ok := errors.AsType[*clusterparts.FieldError](err); ok {
-		f.Field = &clusterparts.FieldError{Object: events.Shorten(fault.Object), Path: events.Shorten(fault.Path), Reason: events.Shorten(fault.Reason)}
+		f.Field = &clusterparts.FieldError{
+			Object: events.Shorten(fault.Object),
+			Path:   events.Shorten(fault.Path),
+			Reason: events.Shorten(fault.Reason),
+		}
 	}
 	for _, kind := range slices.Backward(kinds) {
 		if slices.ContainsFunc(kind.errs, func(known error) bool { return errors.Is(err, known) }) {

@@ -1,5 +1,6 @@
-// Package workerapi has what a worker and its server say to each other. After the handshake of package credentials the worker sends a
-// [Hello] and gets a [Welcome]; from then on the connection is a link. Messages are JSON, and may only gain members.
+// Package workerapi has what a worker and its server say to each other. After the handshake of package credentials the
+// worker sends a [Hello] and gets a [Welcome]; from then on the connection is a link. Messages are JSON, and may only
+// gain members.
 package workerapi
 
 import (
@@ -42,8 +43,8 @@ type Welcome struct {
 
 // The names of streams.
 const (
-	// Feed begins with the worker's Subscription. Then the server sends updates, and the worker each revision that its data planes have
-	// reached, in eight bytes.
+	// Feed begins with the worker's Subscription. Then the server sends updates, and the worker each revision that its
+	// data planes have reached, in eight bytes.
 	Feed = "feed"
 	// Store is a connection of raftstore's client.
 	Store = "store"
@@ -130,7 +131,9 @@ func (m Method[Args, Result]) Call(ctx context.Context, call Caller, args Args) 
 type Handlers[C any] map[byte]func(c C, ctx context.Context, args []byte) (any, error)
 
 // Handle adds a handler.
-func Handle[C, Args, Result any](h Handlers[C], m Method[Args, Result], serve func(C, context.Context, Args) (Result, error)) {
+func Handle[C, Args, Result any](
+	h Handlers[C], m Method[Args, Result], serve func(C, context.Context, Args) (Result, error),
+) {
 	h[byte(m)] = func(c C, ctx context.Context, data []byte) (any, error) {
 		var args Args
 		if err := json.Unmarshal(data, &args); err != nil {

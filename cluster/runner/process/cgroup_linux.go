@@ -17,8 +17,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/cgroupfs"
 )
 
-// cgroup is the directory of a cgroup, or empty. The shim stays outside one that can have limits, so that they cannot kill it or
-// hold up its watchdog.
+// cgroup is the directory of a cgroup, or empty. The shim stays outside one that can have limits, so that they cannot
+// kill it or hold up its watchdog.
 type cgroup string
 
 func (c cgroup) dir() cgroupfs.Dir { return cgroupfs.Dir(c) }
@@ -40,7 +40,11 @@ func (s *processRun) createCgroup() (group cgroup, limits []string, err error) {
 		group, err = s.makeCgroup(parent, "")
 	}
 	if err != nil && s.Cgroup != "" {
-		return "", nil, &clusterparts.FieldError{Object: "cluster.Processes", Path: "Cgroup", Reason: "cannot be used: " + err.Error()}
+		return "", nil, &clusterparts.FieldError{
+			Object: "cluster.Processes",
+			Path:   "Cgroup",
+			Reason: "cannot be used: " + err.Error(),
+		}
 	}
 	if err != nil {
 		s.warnUnenforced(nil, err.Error())
@@ -53,8 +57,8 @@ func (s *processRun) createCgroup() (group cgroup, limits []string, err error) {
 	return group, limits, nil
 }
 
-// makePlainCgroup makes one that only holds the pod's processes together. Being within the node's, it changes nothing for whoever
-// has started the node.
+// makePlainCgroup makes one that only holds the pod's processes together. Being within the node's, it changes nothing
+// for whoever has started the node.
 func (s *processRun) makePlainCgroup(own cgroupfs.Dir) cgroup {
 	if own == "" {
 		return ""
@@ -97,8 +101,15 @@ func (c cgroup) startWithin(cmd *exec.Cmd) (within bool, err error) {
 			attributes := *cmd.SysProcAttr
 			attributes.UseCgroupFD, attributes.CgroupFD = true, int(dir.Fd())
 			attempt := &exec.Cmd{ // a Cmd cannot be started twice
-				Path: cmd.Path, Args: cmd.Args, Env: cmd.Env, Dir: cmd.Dir, Stdin: cmd.Stdin, Stdout: cmd.Stdout, Stderr: cmd.Stderr,
-				ExtraFiles: cmd.ExtraFiles, SysProcAttr: &attributes,
+				Path:        cmd.Path,
+				Args:        cmd.Args,
+				Env:         cmd.Env,
+				Dir:         cmd.Dir,
+				Stdin:       cmd.Stdin,
+				Stdout:      cmd.Stdout,
+				Stderr:      cmd.Stderr,
+				ExtraFiles:  cmd.ExtraFiles,
+				SysProcAttr: &attributes,
 			}
 			if attempt.Start() == nil {
 				cmd.Process = attempt.Process
@@ -133,7 +144,8 @@ func (c cgroup) applyLimits(limits, requests map[string]int64, controllers []str
 	for _, file := range slices.Sorted(maps.Keys(settings)) {
 		if controller, _, _ := strings.Cut(file, "."); slices.Contains(controllers, controller) {
 			err := c.dir().Write(file, settings[file])
-			if optional := file == "memory.swap.max" || file == "memory.oom.group"; err != nil && !(optional && errors.Is(err, fs.ErrNotExist)) {
+			optional := file == "memory.swap.max" || file == "memory.oom.group"
+			if err != nil && !(optional && errors.Is(err, fs.ErrNotExist)) {
 				return err
 			}
 		}

@@ -42,7 +42,8 @@ func TestCgroupCatchesDaemons(t *testing.T) {
 	const daemon = `setsid sh -c 'echo $$ >>$SHARED/$POD_NAME; exec sleep 600' & until [ -s $SHARED/$POD_NAME ]; do sleep 0.01; done;`
 	h.putPod("ends", shellJob(daemon+"grep ^0:: /proc/self/cgroup"))
 	h.awaitExit("ends")
-	if log := h.readLog("ends"); isProcessAlive(h.awaitPIDs("ends", 1)[0]) || !strings.Contains(log, filepath.Base(parent)+"/default_ends_") {
+	log := h.readLog("ends")
+	if isProcessAlive(h.awaitPIDs("ends", 1)[0]) || !strings.Contains(log, filepath.Base(parent)+"/default_ends_") {
 		t.Errorf("its daemon lives on, or it ran in another cgroup: %q", log)
 	}
 	h.putPod("adopted", shellPod(daemon+"exec sleep 600"))
@@ -60,7 +61,8 @@ func TestCgroupCatchesDaemonsByDefault(t *testing.T) {
 	t.Parallel()
 	makeTestCgroup(t)
 	h := startLocalProcesses(t, cluster.LocalConfig{})
-	h.putPod("ends", shellJob(`setsid sh -c 'echo $$ >>$SHARED/pid; exec sleep 600' >/dev/null 2>&1 & until [ -s $SHARED/pid ]; do sleep 0.01; done`))
+	h.putPod("ends",
+		shellJob(`setsid sh -c 'echo $$ >>$SHARED/pid; exec sleep 600' >/dev/null 2>&1 & until [ -s $SHARED/pid ]; do sleep 0.01; done`))
 	h.awaitExit("ends")
 	if isProcessAlive(h.awaitPIDs("pid", 1)[0]) {
 		t.Error("its daemon lives on")
@@ -71,8 +73,11 @@ func TestCgroupEnforcesLimits(t *testing.T) {
 	t.Parallel()
 	parent := makeTestCgroup(t, "cpu", "memory", "pids")
 	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: cluster.Processes{Cgroup: parent}.Run}})
-	reader := shellJob(`cd /sys/fs/cgroup$(sed -n 's/^0:://p' /proc/self/cgroup) && cat cpu.max cpu.weight memory.max pids.max`)
-	reader.Requests, reader.Limits = map[string]int64{"cpu": 250}, map[string]int64{"cpu": 500, "memory": 64 << 20, "pids": 20}
+	reader := shellJob(
+		`cd /sys/fs/cgroup$(sed -n 's/^0:://p' /proc/self/cgroup) && cat cpu.max cpu.weight memory.max pids.max`,
+	)
+	reader.Requests = map[string]int64{"cpu": 250}
+	reader.Limits = map[string]int64{"cpu": 500, "memory": 64 << 20, "pids": 20}
 	h.putPod("reader", reader)
 	h.awaitExit("reader")
 	if h.readLog("reader") != "50000 100000\n25\n67108864\n20\n" {
@@ -131,7 +136,9 @@ func TestUnenforcedLimitsAreNamedOnce(t *testing.T) {
 			t.Errorf("it ended with %+v, and ran without %q", s.Exit, s.Unenforced)
 		}
 	}
-	named := slices.DeleteFunc(h.n.Events(), func(e cluster.Event) bool { return !strings.Contains(e.Message, "not enforced") })
+	named := slices.DeleteFunc(h.n.Events(), func(e cluster.Event) bool {
+		return !strings.Contains(e.Message, "not enforced")
+	})
 	if len(named) != 1 || !strings.Contains(named[0].Message, "limit=tokens") {
 		t.Errorf("the log says %v", named)
 	}

@@ -27,7 +27,8 @@ func isDelegated(c cgroupfs.Dir) bool {
 	return trustedErr == nil || userErr == nil
 }
 
-// prepareParentCgroup returns the controllers that its children have. A cgroup above it is changed only if it is the node's to manage.
+// prepareParentCgroup returns the controllers that its children have. A cgroup above it is changed only if it is the
+// node's to manage.
 func prepareParentCgroup(dir, own cgroupfs.Dir) (controllers []string, err error) {
 	parent, above := dir.Child("."), dir.Child("..")
 	if !dir.IsV2() {
@@ -39,7 +40,8 @@ func prepareParentCgroup(dir, own cgroupfs.Dir) (controllers []string, err error
 		}
 	}
 	isNodes := func(c cgroupfs.Dir) bool { return c == own || c == own.PodsUnit() || isDelegated(c) }
-	if dir != defaultCgroup && !above.IsRoot() && len(parent.Words("cgroup.controllers")) == 0 && isNodes(above) && above.Vacate() == nil {
+	if dir != defaultCgroup && !above.IsRoot() && len(parent.Words("cgroup.controllers")) == 0 && isNodes(above) &&
+		above.Vacate() == nil {
 		enableControllers(above)
 	}
 	if parent.HasProcesses() && !isNodes(parent) {
@@ -54,7 +56,8 @@ func prepareParentCgroup(dir, own cgroupfs.Dir) (controllers []string, err error
 func enableControllers(c cgroupfs.Dir) (controllers []string) {
 	offered, enabled := c.Words("cgroup.controllers"), c.Words("cgroup.subtree_control")
 	for _, name := range []string{"cpu", "memory", "pids"} {
-		if slices.Contains(enabled, name) || slices.Contains(offered, name) && c.Write("cgroup.subtree_control", "+"+name) == nil {
+		if slices.Contains(enabled, name) ||
+			slices.Contains(offered, name) && c.Write("cgroup.subtree_control", "+"+name) == nil {
 			controllers = append(controllers, name)
 		}
 	}
@@ -65,7 +68,9 @@ func enableControllers(c cgroupfs.Dir) (controllers []string) {
 var sweepOwnCgroup = sync.OnceFunc(func() {
 	dirs, _ := filepath.Glob(filepath.Join(string(cgroupfs.Own()), plainPrefix+"*"))
 	for _, dir := range dirs {
-		if info, err := os.Stat(dir); err == nil && cgroupfs.Dir(dir).IsV2() && time.Since(info.ModTime()) > time.Minute { // a new one waits for its pod
+		info, err := os.Stat(dir)
+		if err == nil && cgroupfs.Dir(dir).IsV2() && time.Since(info.ModTime()) > time.Minute {
+			// A new one waits for its pod.
 			_ = unix.Rmdir(dir)
 		}
 	}

@@ -42,7 +42,11 @@ func (p *Runner) buildCommand(r runner.Running, command []string) (*exec.Cmd, er
 		return cmd, nil
 	}
 	if info, err := os.Stat(cmd.Dir); err != nil || !info.IsDir() {
-		return nil, &clusterparts.FieldError{Object: "Pod " + r.Key(), Path: "workDir", Reason: fmt.Sprintf("is %q; must be a directory", cmd.Dir)}
+		return nil, &clusterparts.FieldError{
+			Object: "Pod " + r.Key(),
+			Path:   "workDir",
+			Reason: fmt.Sprintf("is %q; must be a directory", cmd.Dir),
+		}
 	}
 	path := ""
 	for _, entry := range cmd.Env {
@@ -61,7 +65,8 @@ func (p *Runner) buildCommand(r runner.Running, command []string) (*exec.Cmd, er
 	return cmd, nil
 }
 
-// describeMissingProgram names a program as it was written, and a PATH only if it is the default: both may have values of Env.
+// describeMissingProgram names a program as it was written, and a PATH only if it is the default: both may have values
+// of Env.
 func describeMissingProgram(err error, written, name, path, dir string) error {
 	if errors.Is(err, fs.ErrPermission) {
 		return &exitError{126, fmt.Errorf("cluster: %s cannot be executed: %w", written, fs.ErrPermission)}
@@ -93,7 +98,9 @@ func (p *Runner) configureCommand(cmd *exec.Cmd, r runner.Running) error {
 	isFile := func(w io.Writer) bool { _, ok := w.(*os.File); return ok || w == nil }
 	if len(cmd.Args) == 0 || len(cmd.ExtraFiles) > 0 || cmd.Stdin != nil || !isFile(cmd.Stdout) || !isFile(cmd.Stderr) {
 		return &clusterparts.FieldError{
-			Object: "cluster.Processes", Path: "Configure", Reason: "must leave Args, must set no ExtraFiles or Stdin, and only files as output",
+			Object: "cluster.Processes",
+			Path:   "Configure",
+			Reason: "must leave Args, must set no ExtraFiles or Stdin, and only files as output",
 		}
 	}
 	if cmd.Path == program { // a wrapper may have been put in front of Args alone

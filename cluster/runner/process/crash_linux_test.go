@@ -36,7 +36,8 @@ func (p nodeProgram) config() cluster.Config {
 		Name: p.Name, Dir: p.Dir, Listen: p.Listen, Failover: p.Failover, PodNetwork: p.Network,
 		Run: cluster.Processes{}.Run,
 		Tune: func(parts *cluster.Parts) { // a long Failover would also make a node slow to come back
-			parts.LogFileSize, parts.LogFiles, parts.Store.HeartbeatTimeout = 16<<10, 3, min(parts.Store.HeartbeatTimeout, 500*time.Millisecond)
+			parts.LogFileSize, parts.LogFiles, parts.Store.HeartbeatTimeout =
+				16<<10, 3, min(parts.Store.HeartbeatTimeout, 500*time.Millisecond)
 		},
 	}
 	if p.Join != "" {
@@ -78,8 +79,8 @@ func serveAsNode(args []string) error {
 	return n.Close()
 }
 
-// crashTest is a cluster on real sockets. The nodes n1, which votes, and n2 are in the test's process, and cordoned. The node "victim"
-// is a process that the test kills or stops.
+// crashTest is a cluster on real sockets. The nodes n1, which votes, and n2 are in the test's process, and cordoned.
+// The node "victim" is a process that the test kills or stops.
 type crashTest struct {
 	*realTime
 	program nodeProgram
@@ -186,7 +187,8 @@ func TestProcessesSurviveKillOfTheirNode(t *testing.T) {
 	const waits = `echo $$ >>$SHARED/$POD_NAME; until [ -e $SHARED/go-$POD_NAME ]; do sleep 0.02; done;`
 	h.putPod("ends-meanwhile", shellJob(waits+`seq 50000; exit 9`))
 	h.putPod("ends-later", shellJob(waits+`exit 11`))
-	h.putPod("deleted", shellPod(`echo $$ >>$SHARED/deleted; trap 'echo TERM >$SHARED/signal; exit' TERM; sleep 600 & wait`))
+	h.putPod("deleted",
+		shellPod(`echo $$ >>$SHARED/deleted; trap 'echo TERM >$SHARED/signal; exit' TERM; sleep 600 & wait`))
 	h.putPod("moved", shellPod(`echo $$ >>$SHARED/moved; exec sleep 600`))
 	pids := map[string]int{}
 	for _, name := range []string{"ends-meanwhile", "ends-later", "deleted", "moved"} {
@@ -234,9 +236,13 @@ func TestKillOfTheNodeAtEachStep(t *testing.T) {
 	h := startCrashTest(t, nodeProgram{Failover: noFailover})
 	defer h.removeAllPods()
 	for _, atMostOne := range []bool{false, true} {
-		for _, step := range []string{"prepared", "forked", "identified", "recorded", "armed", "released", "ended", "returned"} {
+		for _, step := range []string{
+			"prepared", "forked", "identified", "recorded", "armed", "released", "ended", "returned",
+		} {
 			name := fmt.Sprint(step, "-", atMostOne)
-			job := shellJob(`until [ -e $SHARED/go-$POD_NAME ]; do sleep 0.02; done; echo $$ >>$SHARED/$POD_NAME; exit 5`)
+			job := shellJob(
+				`until [ -e $SHARED/go-$POD_NAME ]; do sleep 0.02; done; echo $$ >>$SHARED/$POD_NAME; exit 5`,
+			)
 			job.Image, job.AtMostOne = step, atMostOne
 			if step != "released" { // so that a process which slips the gate is counted
 				h.touchShared("go-" + name)
@@ -340,7 +346,10 @@ func TestAtMostOneProcessWhenItsNodeIsKilledOrStopped(t *testing.T) {
 func TestProcessesShareTheirNodesAddress(t *testing.T) {
 	t.Parallel()
 	h := newRealTime(t)
-	h.openRealNodes(nodeProgram{Failover: noFailover, Network: cluster.PodNetwork{Mode: cluster.SharedAddress, Services: privateLoopback().Services}})
+	h.openRealNodes(nodeProgram{
+		Failover: noFailover,
+		Network:  cluster.PodNetwork{Mode: cluster.SharedAddress, Services: privateLoopback().Services},
+	})
 	defer h.removeAllPods()
 	h.rollOut("default/web", webProcesses(t, 4, "v1"))
 	var pages []string
@@ -356,7 +365,10 @@ func TestProcessesShareTheirNodesAddress(t *testing.T) {
 		t.Fatalf("the four pods answer with %q", pages)
 	}
 	service := webService()
-	service.Ports = []clusterparts.ServicePort{{Name: "by-name", Port: 8001, TargetName: "http"}, {Name: "by-number", Port: 8002, TargetPort: 8080}}
+	service.Ports = []clusterparts.ServicePort{
+		{Name: "by-name", Port: 8001, TargetName: "http"},
+		{Name: "by-number", Port: 8002, TargetPort: 8080},
+	}
 	check(t, h.n.WaitRevision(h.limited(), must(h.n.Services.Put(h.limited(), "default/web", service))(t)))
 	vip := must(h.n.Services.Get(h.limited(), "default/web"))(t).Value.VIPs[0].String()
 	for _, address := range []string{vip + ":8001", vip + ":8002", "web.default:by-name", "web.default:8002"} {
@@ -389,7 +401,10 @@ func TestNodeThatAdoptsOrphansLeavesNoZombies(t *testing.T) {
 	}
 	p := shellJob(`(sh -c 'echo $$ >>$SHARED/orphan' &); setsid sleep 600 & exec sleep 600`)
 	p.AtMostOne = true
-	p.Readiness = &workload.Probe{Command: shellPod(`sleep 600 & echo $! >>$SHARED/probes; wait`).Command, Timeout: 200 * time.Millisecond}
+	p.Readiness = &workload.Probe{
+		Command: shellPod(`sleep 600 & echo $! >>$SHARED/probes; wait`).Command,
+		Timeout: 200 * time.Millisecond,
+	}
 	h.putPod("p", p)
 	for _, pid := range []int{h.awaitPIDs("orphan", 1)[0], h.awaitPIDs("probes", 1)[0]} {
 		h.eventually("an orphan of a running pod is reaped", func() bool { return len(processStat(pid)) == 0 })

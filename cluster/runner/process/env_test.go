@@ -21,7 +21,8 @@ func TestManifestsOwnVariableLeavesTheFieldOfItsName(t *testing.T) {
 	pod.Status.Node = "n1"
 	env, err := new(Runner).buildEnvironment(runner.Running{Pod: pod})
 	entries := slices.DeleteFunc(env.Entries(), func(e string) bool { return strings.HasPrefix(e, "PATH=") })
-	if got, want := strings.Join(entries, " "), "HOME= MACHINE=n1 NODE_NAME=a POD_NAME=on-n1 POD_NAMESPACE=default"; err != nil || got != want {
+	got, want := strings.Join(entries, " "), "HOME= MACHINE=n1 NODE_NAME=a POD_NAME=on-n1 POD_NAMESPACE=default"
+	if err != nil || got != want {
 		t.Errorf("%s, %v; want %s", got, err, want)
 	}
 }

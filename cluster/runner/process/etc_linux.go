@@ -38,7 +38,8 @@ func ownFiles(r runner.Running) map[string][]byte {
 	return files
 }
 
-// askOnlyDNS returns an nsswitch.conf that does not hand host names to a resolver of the machine, which knows none of the cluster's.
+// askOnlyDNS returns an nsswitch.conf that does not hand host names to a resolver of the machine, which knows none of
+// the cluster's.
 func askOnlyDNS(machines string) []byte {
 	text := []byte("hosts: files dns\n")
 	for line := range strings.Lines(machines) {
@@ -49,9 +50,10 @@ func askOnlyDNS(machines string) []byte {
 	return text
 }
 
-// mountOwnEtc gives the thread an /etc with these files, and the machine's for the rest. A file that is mounted on one of the machine's
-// would go when that is replaced. Here the machine's files are links, and so follow it; its directories are mounts, so that relative
-// links in them keep their meaning. scratch is any directory, which is left as it is.
+// mountOwnEtc gives the thread an /etc with these files, and the machine's for the rest. A file that is mounted on one
+// of the machine's would go when that is replaced. Here the machine's files are links, and so follow it; its
+// directories are mounts, so that relative links in them keep their meaning. scratch is any directory, which is left as
+// it is.
 func mountOwnEtc(files map[string][]byte, scratch string) error {
 	entries, err := os.ReadDir("/etc")
 	if err != nil {
@@ -96,5 +98,6 @@ func mountOwnEtc(files map[string][]byte, scratch string) error {
 // hideResolvers covers the sockets at which the C library would ask the machine for names.
 func hideResolvers() error {
 	return errors.Join(
-		ignoreNotExist(mountEmpty("/var/run/nscd", "mode=755,size=4k")), ignoreNotExist(mountEmpty("/run/systemd/resolve", "mode=755,size=4k")))
+		ignoreNotExist(mountEmpty("/var/run/nscd", "mode=755,size=4k")),
+		ignoreNotExist(mountEmpty("/run/systemd/resolve", "mode=755,size=4k")))
 }

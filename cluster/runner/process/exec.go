@@ -50,7 +50,8 @@ func (s *processRun) runExec(ctx context.Context, p *process, e runner.Exec) err
 	copiers.Go(func() { copyOutput(e.Stdout, fromStdout) })
 	copiers.Go(func() { copyOutput(e.Stderr, fromStderr) })
 	state, err := p.awaitProbe(ctx, cmd)
-	_, _ = fromStdout.SetReadDeadline(time.Now().Add(lastOutput)), fromStderr.SetReadDeadline(time.Now().Add(lastOutput))
+	_, _ = fromStdout.SetReadDeadline(time.Now().Add(lastOutput)),
+		fromStderr.SetReadDeadline(time.Now().Add(lastOutput))
 	copiers.Wait()
 	if err != nil || state.Success() {
 		return err

@@ -31,7 +31,11 @@ import (
 
 // The test binary is also the program of pods and of nodes, chosen by its first argument.
 func init() {
-	roles := map[string]func(args []string) error{"as-web-pod": serveAsWebPod, "as-node": serveAsNode, "as-service": serveAsService}
+	roles := map[string]func(args []string) error{
+		"as-web-pod": serveAsWebPod,
+		"as-node":    serveAsNode,
+		"as-service": serveAsService,
+	}
 	if len(os.Args) > 1 && roles[os.Args[1]] != nil {
 		if err := roles[os.Args[1]](os.Args[2:]); err != nil {
 			fmt.Fprintln(os.Stderr, err)
@@ -41,7 +45,8 @@ func init() {
 	}
 }
 
-// serveAsWebPod answers with its pid and its argument. After SIGTERM it serves only the connections that it has already.
+// serveAsWebPod answers with its pid and its argument. After SIGTERM it serves only the connections that it has
+// already.
 func serveAsWebPod(args []string) error {
 	terminated := make(chan os.Signal, 1)
 	signal.Notify(terminated, syscall.SIGTERM)
@@ -138,7 +143,8 @@ func processesUnder(dir string) (pids []int) {
 	return pids
 }
 
-// localProcesses is a LocalCluster in real time. Unless cfg says otherwise it has one node, which runs the zero Processes.
+// localProcesses is a LocalCluster in real time. Unless cfg says otherwise it has one node, which runs the zero
+// Processes.
 type localProcesses struct {
 	*realTime
 	*cluster.LocalCluster
@@ -294,7 +300,9 @@ func (h *realTime) awaitDeath(pids ...int) {
 func fetchPage(dial func(context.Context, string, string) (net.Conn, error), address string) (string, error) {
 	client := http.Client{Timeout: patience, Transport: &http.Transport{
 		DisableKeepAlives: true,
-		DialContext:       func(ctx context.Context, network, _ string) (net.Conn, error) { return dial(ctx, network, address) },
+		DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
+			return dial(ctx, network, address)
+		},
 	}}
 	response, err := client.Get("http://web/")
 	if err != nil {
@@ -310,11 +318,17 @@ var dialDirectly = new(net.Dialer).DialContext
 var httpPort = []clusterparts.PodPort{{Name: "http", Port: 8080}}
 
 func webSet(replicas int, version string) workload.Set {
-	return workload.Set{Replicas: replicas, Pod: workload.Pod{Labels: clusterparts.Labels{"app": "web"}, Image: version, Ports: httpPort}}
+	return workload.Set{
+		Replicas: replicas,
+		Pod:      workload.Pod{Labels: clusterparts.Labels{"app": "web"}, Image: version, Ports: httpPort},
+	}
 }
 
 func webService() clusterparts.Service {
-	return clusterparts.Service{Selector: clusterparts.Labels{"app": "web"}, Ports: []clusterparts.ServicePort{{Name: "http", Port: 8080}}}
+	return clusterparts.Service{
+		Selector: clusterparts.Labels{"app": "web"},
+		Ports:    []clusterparts.ServicePort{{Name: "http", Port: 8080}},
+	}
 }
 
 func must[T any](v T, err error) func(testing.TB) T {
@@ -332,7 +346,8 @@ func check(t testing.TB, err error) {
 	}
 }
 
-// expectSequence fails the test unless the text is whole lines with consecutive numbers, and returns the first and the last.
+// expectSequence fails the test unless the text is whole lines with consecutive numbers, and returns the first and the
+// last.
 func expectSequence(t *testing.T, text string) (first, last int) {
 	t.Helper()
 	for line := range strings.Lines(text) {

@@ -13,14 +13,22 @@ import (
 
 // Each shell runs the shim with its watchdog, whose first line comes later than bash would wait with TMOUT.
 func TestVariablesDoNotSteerTheShell(t *testing.T) {
-	want := []string{"A=a b  'c' $d \\", "GROUPS=g", "IFS=:", "RANDOM=yes", "SECONDS=90", "SHLVL=x", "TMOUT=0.01", "UID=7", "a.b=1", "shim_go=kept"}
+	want := []string{
+		"A=a b  'c' $d \\", "GROUPS=g", "IFS=:", "RANDOM=yes", "SECONDS=90", "SHLVL=x", "TMOUT=0.01", "UID=7", "a.b=1",
+		"shim_go=kept",
+	}
 	for _, shell := range []string{"/bin/sh", "/bin/bash", "/bin/busybox"} {
 		link := filepath.Join(t.TempDir(), "sh")
 		if _, err := os.Stat(shell); err != nil || os.Symlink(shell, link) != nil {
 			continue
 		}
 		for _, byEnv := range []bool{false, envExpands()} {
-			cmd := &exec.Cmd{Path: envProgram, Args: []string{"env"}, Env: slices.Clone(want), SysProcAttr: &syscall.SysProcAttr{Setsid: true}}
+			cmd := &exec.Cmd{
+				Path:        envProgram,
+				Args:        []string{"env"},
+				Env:         slices.Clone(want),
+				SysProcAttr: &syscall.SysProcAttr{Setsid: true},
+			}
 			if err := wrapInShim(cmd, true, "", func() bool { return byEnv }); err != nil {
 				t.Fatal(err)
 			}
@@ -35,7 +43,8 @@ func TestVariablesDoNotSteerTheShell(t *testing.T) {
 				f.Close()
 			}
 			got := slices.DeleteFunc(strings.Split(string(out), "\n"), func(entry string) bool {
-				return entry == "" || strings.HasPrefix(entry, "PWD=") || strings.HasPrefix(entry, "PATH=") || strings.HasPrefix(entry, "_=")
+				return entry == "" || strings.HasPrefix(entry, "PWD=") || strings.HasPrefix(entry, "PATH=") ||
+					strings.HasPrefix(entry, "_=")
 			})
 			slices.Sort(got)
 			if !slices.Equal(got, want) {

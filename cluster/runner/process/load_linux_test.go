@@ -37,9 +37,10 @@ func TestAtMostOneProcessAcrossCuts(t *testing.T) {
 	}
 }
 
-// One unit is one rolling update. From scale 1 on there are 500 requests a second. They are sent on schedule, whether or not the
-// earlier ones have been answered.
-func TestRollingUpdateOfProcessesLosesNoRequest(t *testing.T) { // not in parallel: the longer it takes, the more requests it costs
+// One unit is one rolling update. From scale 1 on there are 500 requests a second. They are sent on schedule, whether
+// or not the earlier ones have been answered.
+func TestRollingUpdateOfProcessesLosesNoRequest(t *testing.T) {
+	// Not in parallel: the longer it takes, the more requests it costs.
 	h := startLocalProcesses(t, cluster.LocalConfig{Nodes: 3})
 	h.rollOut("default/web", webProcesses(t, 3, "v0"))
 	check(t, h.n.WaitRevision(h.limited(), must(h.n.Services.Put(h.limited(), "default/web", webService()))(t)))
@@ -103,8 +104,10 @@ func TestProcessesAsOrdinaryUser(t *testing.T) {
 	binary := filepath.Join(dir, "cluster.test")
 	check(t, os.Chmod(dir, 0o777|os.ModeSticky))
 	check(t, exec.Command("install", "-m", "755", testBinary(t), binary).Run())
-	tests := []string{"TestProcessesSurviveKillOfTheirNode", "TestWholePodDiesWithItsNode", "TestUnenforcedLimitsAreNamedOnce",
-		"TestGuardsOfAnOrdinaryUser", "TestDaemonThatKeepsItsOutputIsKilled"}
+	tests := []string{
+		"TestProcessesSurviveKillOfTheirNode", "TestWholePodDiesWithItsNode", "TestUnenforcedLimitsAreNamedOnce",
+		"TestGuardsOfAnOrdinaryUser", "TestDaemonThatKeepsItsOutputIsKilled",
+	}
 	cmd := exec.CommandContext(t.Context(), binary, "-test.v", "-test.run", "^("+strings.Join(tests, "|")+")$")
 	cmd.Dir, cmd.Env = dir, []string{"TMPDIR=" + dir, "PATH=/usr/bin:/bin"}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}

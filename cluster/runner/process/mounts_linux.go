@@ -16,7 +16,8 @@ import (
 
 // All in this file is for a thread that has called unshareMounts.
 
-// unshareMounts gives the calling thread a mount namespace that still receives the machine's mounts, but passes none back.
+// unshareMounts gives the calling thread a mount namespace that still receives the machine's mounts, but passes none
+// back.
 func unshareMounts() error {
 	if err := unix.Unshare(unix.CLONE_FS | unix.CLONE_NEWNS); err != nil {
 		return os.NewSyscallError("unshare", err)
@@ -64,8 +65,9 @@ func madeVolumes(r runner.Running) (dirs []string) {
 	return dirs
 }
 
-// revealDirectories lets a user reach directories below one that is closed to it, as the node's is. That one is covered with an empty
-// one, which leads to these alone. So no mode changes on the machine, and the pod sees nothing else of the node.
+// revealDirectories lets a user reach directories below one that is closed to it, as the node's is. That one is covered
+// with an empty one, which leads to these alone. So no mode changes on the machine, and the pod sees nothing else of
+// the node.
 func revealDirectories(user *syscall.Credential, dirs []string) error {
 	unix.Umask(0o022) // the thread's own
 	sources := map[string]string{}
@@ -106,7 +108,8 @@ func hasACL(path string) bool {
 // makeReadOnly also keeps out what the machine mounts there later, which would be writable.
 func makeReadOnly(mountPoint string) error {
 	attributes := &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY, Propagation: unix.MS_PRIVATE}
-	return pathError("mount_setattr", mountPoint, unix.MountSetattr(unix.AT_FDCWD, mountPoint, unix.AT_RECURSIVE, attributes))
+	return pathError("mount_setattr", mountPoint,
+		unix.MountSetattr(unix.AT_FDCWD, mountPoint, unix.AT_RECURSIVE, attributes))
 }
 
 // protectFiles enforces ReadOnlyClaims and ReadOnlyRoot.
@@ -137,7 +140,8 @@ func protectFiles(r runner.Running) error {
 	}
 	for dir, fd := range copies {
 		_ = os.MkdirAll(dir, 0o755) // it is there, unless it was in /dev/shm
-		if err := unix.MoveMount(fd, "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_SYMLINKS); err != nil {
+		err := unix.MoveMount(fd, "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_SYMLINKS)
+		if err != nil {
 			return pathError("move_mount", dir, err)
 		}
 	}

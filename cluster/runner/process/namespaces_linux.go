@@ -34,18 +34,21 @@ func machineUser(cmd *exec.Cmd) *syscall.Credential {
 	return cmd.SysProcAttr.Credential
 }
 
-// startInPod starts cmd in the pod's namespaces and with its guards, and reports whether it is in the cgroup, which may be empty.
-// A probe names the pod's shim, to see what the pod sees. A child gets all that from the thread that forks it.
+// startInPod starts cmd in the pod's namespaces and with its guards, and reports whether it is in the cgroup, which may
+// be empty. A probe names the pod's shim, to see what the pod sees. A child gets all that from the thread that forks
+// it.
 func startInPod(cmd *exec.Cmd, r runner.Running, group cgroup, shim processID) (inCgroup bool, err error) {
 	s, user := r.Security, machineUser(cmd)
 	var hidden []string
 	if user != nil && cmd.SysProcAttr.Chroot == "" && mayMount() {
-		if dirs := ownDirectories(r); slices.ContainsFunc(dirs, func(dir string) bool { return findClosedParent(user, dir) != "" }) {
+		dirs := ownDirectories(r)
+		if slices.ContainsFunc(dirs, func(dir string) bool { return findClosedParent(user, dir) != "" }) {
 			hidden = dirs
 		}
 	}
 	if r.Hostname != "" && !mayMount() {
-		r.Agent.WarnOnce("hostname", "pods have the machine's host name, since the node lacks CAP_SYS_ADMIN", "pod", r.Key())
+		r.Agent.WarnOnce("hostname", "pods have the machine's host name, since the node lacks CAP_SYS_ADMIN",
+			"pod", r.Key())
 	}
 	protects := (s.ReadOnlyRoot || len(s.ReadOnlyClaims) > 0) && mayMountReadOnly()
 	mounts := protects || hidden != nil || len(r.DNS.Servers) > 0 || hostnameOf(r) != ""
@@ -84,7 +87,8 @@ func enterNetwork(path string) error {
 		return os.NewSyscallError("setns", err)
 	}
 	// The ports are all the pod's, so it needs no privilege for the low ones. Container runtimes do the same.
-	_ = os.WriteFile("/proc/sys/net/ipv4/ip_unprivileged_port_start", []byte("0"), 0) // without it a pod is told so when it binds
+	// Without it a pod is told so when it binds.
+	_ = os.WriteFile("/proc/sys/net/ipv4/ip_unprivileged_port_start", []byte("0"), 0)
 	return nil
 }
 

@@ -33,11 +33,14 @@ func TestProcessRunsInThePodsNamespace(t *testing.T) {
 	vip := must(h.n.Services.Get(h.limited(), "default/web"))(t).Value.VIPs[0]
 
 	p := shellPod(`readlink /proc/self/ns/net >net; grep ^search /etc/resolv.conf; getent ahostsv4 web | head -n1; touch done; exec sleep 600`)
-	p.Readiness = &workload.Probe{Command: shellPod(`[ -e done ] && [ $(readlink /proc/self/ns/net) = $(cat net) ] && cp net $SHARED`).Command}
+	p.Readiness = &workload.Probe{
+		Command: shellPod(`[ -e done ] && [ $(readlink /proc/self/ns/net) = $(cat net) ] && cp net $SHARED`).Command,
+	}
 	h.putPod("client", p)
 	h.awaitReady("client")
 	log, own := h.readLog("client"), h.sharedLines("net")[0]
-	if want := fmt.Sprint("search default.svc.cluster.local svc.cluster.local cluster.local\n", vip, " "); !strings.HasPrefix(log, want) {
+	want := fmt.Sprint("search default.svc.cluster.local svc.cluster.local cluster.local\n", vip, " ")
+	if !strings.HasPrefix(log, want) {
 		t.Errorf("its log is %q, want %q", log, want)
 	}
 	if own == fmt.Sprintf("net:[%d]", machine.ID()) || own == must(os.Readlink("/proc/self/ns/net"))(t) {

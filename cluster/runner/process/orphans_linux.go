@@ -24,11 +24,13 @@ func killOrphans(node, dir string) (killed []string) {
 		if pod == "" {
 			continue
 		}
-		if record, err := readProcessRecord(filepath.Join(dir, pod, container)); err != nil || record != nil && record.Shim.PID == pid {
+		record, err := readProcessRecord(filepath.Join(dir, pod, container))
+		if err != nil || record != nil && record.Shim.PID == pid {
 			continue
 		}
 		leaders := []int{pid}
-		children, _ := os.ReadFile(procPath(pid, "task/"+strconv.Itoa(pid)+"/children")) // the program may lead a session of its own
+		// The program may lead a session of its own.
+		children, _ := os.ReadFile(procPath(pid, "task/"+strconv.Itoa(pid)+"/children"))
 		for _, word := range strings.Fields(string(children)) {
 			if child, _ := strconv.Atoi(word); child > 1 {
 				leaders = append(leaders, child)
@@ -44,9 +46,9 @@ func killOrphans(node, dir string) (killed []string) {
 	return killed
 }
 
-// identifyShim returns the name of the pod's directory, and the path of the container's within it, if the process is a shim of one of
-// the node's pods. A shim holds its status file open. That shows where the directory is or was when it was deleted, and HOME where it
-// was before it was moved.
+// identifyShim returns the name of the pod's directory, and the path of the container's within it, if the process is a
+// shim of one of the node's pods. A shim holds its status file open. That shows where the directory is or was when it
+// was deleted, and HOME where it was before it was moved.
 func identifyShim(pid int, node, dir string) (pod, container string, group cgroup) {
 	environ, _ := os.ReadFile(procPath(pid, "environ")) // another user's is none of the node's
 	env := strings.Split(string(environ), "\x00")
@@ -66,7 +68,8 @@ func identifyShim(pid int, node, dir string) (pod, container string, group cgrou
 			name = filepath.Base(in)
 			home := "HOME=" + filepath.Join(dir, name) + "/"
 			if in == filepath.Join(parent, filepath.Base(dir), name) ||
-				slices.ContainsFunc(env, func(entry string) bool { return strings.Contains(entry, home) }) { // it travels under another name
+				slices.ContainsFunc(env, func(entry string) bool { return strings.Contains(entry, home) }) {
+				// It travels under another name.
 				pod, container = name, within
 			}
 		}

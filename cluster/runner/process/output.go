@@ -13,10 +13,11 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// A pod's output is a pipe, since opening /dev/stdout anew would truncate a file. Its reader, the copier, has to outlive the node
-// process. It has a session of its own, so that it also outlives the pod and copies its last words.
+// A pod's output is a pipe, since opening /dev/stdout anew would truncate a file. Its reader, the copier, has to
+// outlive the node process. It has a session of its own, so that it also outlives the pod and copies its last words.
 
-// copierScript starts cat again when the disk is full: that loses lines, whereas a pipe without a reader would kill the pod.
+// copierScript starts cat again when the disk is full: that loses lines, whereas a pipe without a reader would kill the
+// pod.
 const copierScript = `trap '' HUP INT QUIT TERM; until "$1"; do case $? in 126 | 127) exit;; esac; done`
 
 // openOutput returns a pipe that a user, who may be nil, can open again by its name in /dev.
@@ -39,7 +40,11 @@ func (s *processRun) startCopier(p *process, output *os.File) error {
 	}
 	defer log.Close()
 	cmd := exec.Command("/bin/sh", "-c", copierScript, "copier", cat)
-	cmd.Dir, cmd.Env, cmd.Stdin, cmd.Stdout, cmd.SysProcAttr = s.pod.StateDir, []string{}, output, log, &syscall.SysProcAttr{Setsid: true}
+	cmd.Dir = s.pod.StateDir
+	cmd.Env = []string{}
+	cmd.Stdin = output
+	cmd.Stdout = log
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := startCommand(cmd); err != nil {
 		return err
 	}
@@ -47,7 +52,8 @@ func (s *processRun) startCopier(p *process, output *os.File) error {
 	return nil
 }
 
-// awaitCopier returns when the log has all that the pod has written. What keeps the pipe open by then has escaped from the pod.
+// awaitCopier returns when the log has all that the pod has written. What keeps the pipe open by then has escaped from
+// the pod.
 func (p *process) awaitCopier() {
 	const suspicious, hopeless = 50 * time.Millisecond, 5 * time.Second
 	began := time.Now()

@@ -41,8 +41,9 @@ func giveDirectories(r runner.Running, user *syscall.Credential) error {
 	return nil
 }
 
-// giveTree gives a user, if it may, the files that are the node's, as are those of a pod that ran without a user, and shares all
-// files with a group if there is one. It takes nothing from another user. The top is changed last, and says whether all is done.
+// giveTree gives a user, if it may, the files that are the node's, as are those of a pod that ran without a user, and
+// shares all files with a group if there is one. It takes nothing from another user. The top is changed last, and says
+// whether all is done.
 func giveTree(dir string, user *syscall.Credential, mayGive bool, group *int) error {
 	if !mayGive && group == nil {
 		return nil
@@ -56,7 +57,12 @@ func giveTree(dir string, user *syscall.Credential, mayGive bool, group *int) er
 	if err := unix.Fstat(int(top.Fd()), &stat); err != nil {
 		return &fs.PathError{Op: "stat", Path: dir, Err: err}
 	}
-	g := gift{user: user, group: group, takesOwn: mayGive && int(stat.Uid) == os.Geteuid() && stat.Uid != user.Uid, top: &stat}
+	g := gift{
+		user:     user,
+		group:    group,
+		takesOwn: mayGive && int(stat.Uid) == os.Geteuid() && stat.Uid != user.Uid,
+		top:      &stat,
+	}
 	if g.changeOf(&stat) == ownershipOf(&stat) {
 		return nil
 	}
@@ -112,7 +118,8 @@ func (g gift) apply(f *os.File) error {
 	if !isDir {
 		want.mode &^= unix.S_ISUID | unix.S_ISGID
 	}
-	return errors.Join(f.Chown(want.user, want.group), os.NewSyscallError("fchmod", unix.Fchmod(int(f.Fd()), want.mode)))
+	return errors.Join(f.Chown(want.user, want.group),
+		os.NewSyscallError("fchmod", unix.Fchmod(int(f.Fd()), want.mode)))
 }
 
 func (g gift) applyWithin(dir *os.File) error {
@@ -125,7 +132,8 @@ func (g gift) applyWithin(dir *os.File) error {
 			continue
 		}
 		path := filepath.Join(dir.Name(), entry.Name())
-		fd, err := unix.Openat(int(dir.Fd()), entry.Name(), unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
+		fd, err := unix.Openat(int(dir.Fd()), entry.Name(),
+			unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
 		if errors.Is(err, unix.ENOENT) {
 			continue
 		} else if err != nil {
@@ -169,7 +177,8 @@ func startCommand(cmd *exec.Cmd) error {
 	err := cmd.Start()
 	if user := cmd.SysProcAttr.Credential; user != nil && errors.Is(err, fs.ErrPermission) {
 		if closed := findClosedParent(user, cmd.Dir); closed != "" {
-			return fmt.Errorf("cluster: user %d cannot pass through %s, which needs chmod o+x: %w", user.Uid, closed, err)
+			return fmt.Errorf("cluster: user %d cannot pass through %s, which needs chmod o+x: %w",
+				user.Uid, closed, err)
 		}
 	}
 	if err != nil {

@@ -65,8 +65,8 @@ func judgeConfinement(s workload.Security, judge func(guard string, holds bool, 
 	}
 }
 
-// dropPrivileges limits what the programs that the calling thread starts can have. The thread keeps its own capabilities, which it
-// needs to change the child's user.
+// dropPrivileges limits what the programs that the calling thread starts can have. The thread keeps its own
+// capabilities, which it needs to change the child's user.
 func dropPrivileges(s workload.Security, changesUser bool) error {
 	limited := limitsCapabilities(s)
 	if limited && hasCapability(unix.CAP_SETPCAP) {
@@ -74,7 +74,9 @@ func dropPrivileges(s workload.Security, changesUser bool) error {
 			if kept.Has(number) {
 				continue
 			}
-			if err := unix.Prctl(unix.PR_CAPBSET_DROP, uintptr(number), 0, 0, 0); err != nil && !errors.Is(err, unix.EINVAL) { // beyond the last
+			err := unix.Prctl(unix.PR_CAPBSET_DROP, uintptr(number), 0, 0, 0)
+			if err != nil && !errors.Is(err, unix.EINVAL) {
+				// Beyond the last.
 				return os.NewSyscallError("prctl", err)
 			}
 		}

@@ -13,16 +13,18 @@ import (
 //
 //	Run: process.Runner{}.Run
 //
-// A pod's Command runs in a session of its own, in its network namespace if it has one, with its output in the pod's log. Its
-// directory is Running.Dir, or WorkDir, which may be relative to that. Runner does not isolate: a pod can do what its user can.
+// A pod's Command runs in a session of its own, in its network namespace if it has one, with its output in the pod's
+// log. Its directory is Running.Dir, or WorkDir, which may be relative to that. Runner does not isolate: a pod can do
+// what its user can.
 //
 // Each of Pod.Init and Pod.Containers is a process of its own, in the same directory.
 //
-// On Linux a node that is root enforces all guards of workload.Security but Seccomp and Other, and gives a pod's user its directory and claims.
-// A pod with a network namespace has its own host name and /etc. The kernel kills pods before the node when memory runs out.
-// docs/processes.md has the details, and a unit for systemd.
+// On Linux a node that is root enforces all guards of workload.Security but Seccomp and Other, and gives a pod's user
+// its directory and claims. A pod with a network namespace has its own host name and /etc. The kernel kills pods before
+// the node when memory runs out. docs/processes.md has the details, and a unit for systemd.
 //
-// The process does not inherit the environment of the node process. It has these variables, then Env, then the pod's own Env:
+// The process does not inherit the environment of the node process. It has these variables, then Env, then the pod's
+// own Env:
 //
 //	PATH, HOME               the system's usual directories; Running.Dir
 //	POD_NAME, POD_NAMESPACE
@@ -35,36 +37,38 @@ import (
 //	VOLUME_<CLAIM>           the directory of a claim; in a StatefulSet, by the name of the claim's template
 //	VOLUME_<NAME>            the directory of one of Pod.Volumes; Mounts mean nothing to a process
 //
-// Names are in upper case, with "_" for "-" and ".". As in Kubernetes, $(NAME) in Command, in a probe's Command and in the values of
-// the pod's Env stands for a variable, $$ stands for $, and an unknown name stays as it is. Env has no order, so its values may refer
-// to each other in any order, but not in a circle; in its own value, a name stands for what it would be without that entry.
-// $(=POD_NAME), $(=POD_NAMESPACE), $(=NODE_NAME) and $(=POD_IP) keep their meaning where the pod's Env replaces these variables.
+// Names are in upper case, with "_" for "-" and ".". As in Kubernetes, $(NAME) in Command, in a probe's Command and in
+// the values of the pod's Env stands for a variable, $$ stands for $, and an unknown name stays as it is. Env has no
+// order, so its values may refer to each other in any order, but not in a circle; in its own value, a name stands for
+// what it would be without that entry. $(=POD_NAME), $(=POD_NAMESPACE), $(=NODE_NAME) and $(=POD_IP) keep their meaning
+// where the pod's Env replaces these variables.
 //
-// To stop a pod, its process gets SIGTERM, and all that it has started gets SIGKILL when the grace period is over or the process has
-// ended. A child that starts a session of its own and gives up its output is caught only by a cgroup.
+// To stop a pod, its process gets SIGTERM, and all that it has started gets SIGKILL when the grace period is over or
+// the process has ended. A child that starts a session of its own and gives up its output is caught only by a cgroup.
 //
-// A process outlives the node process, unless it has AtMostOne or EndWithNode is set. The next Open finds it again, or learns how
-// it ended meanwhile: its parent is a /bin/sh that records that. With AtMostOne the shell also kills the process in time if the node's
-// program is stalled, for which it needs a sleep(1) that takes fractions.
+// A process outlives the node process, unless it has AtMostOne or EndWithNode is set. The next Open finds it again, or
+// learns how it ended meanwhile: its parent is a /bin/sh that records that. With AtMostOne the shell also kills the
+// process in time if the node's program is stalled, for which it needs a sleep(1) that takes fractions.
 type Runner struct {
-	// Env has more variables for all pods, each as NAME=value, as os.Environ returns them. It cannot replace those that describe the
-	// pod. Default: none.
+	// Env has more variables for all pods, each as NAME=value, as os.Environ returns them. It cannot replace those that
+	// describe the pod. Default: none.
 	Env []string
-	// EndWithNode kills every pod's processes when the node process ends, however it does. cluster.Node.Shutdown moves such pods first.
-	// Default: only those with AtMostOne.
+	// EndWithNode kills every pod's processes when the node process ends, however it does. cluster.Node.Shutdown moves
+	// such pods first. Default: only those with AtMostOne.
 	EndWithNode bool
-	// Cgroup is the absolute path of a cgroup of version 2 in which each pod gets one of its own. It is created if it is missing. It
-	// must be the node's to manage, as with systemd's Delegate=yes; the node's own processes there move to its child "node".
-	// Default: if the node is systemd's NAME.service, that of NAME-pods.service. Without such a unit, pods with Limits get one in
-	// /sys/fs/cgroup/clusterparts and the others one within the node's own, where the machine allows that.
+	// Cgroup is the absolute path of a cgroup of version 2 in which each pod gets one of its own. It is created if it
+	// is missing. It must be the node's to manage, as with systemd's Delegate=yes; the node's own processes there move
+	// to its child "node". Default: if the node is systemd's NAME.service, that of NAME-pods.service. Without such a
+	// unit, pods with Limits get one in /sys/fs/cgroup/clusterparts and the others one within the node's own, where the
+	// machine allows that.
 	//
-	// A cgroup enforces the Limits "cpu", "memory" and "pids", and a request for "cpu" sets its weight. The pod runs without a limit
-	// that cannot be enforced: its status names that, and the node's log says why.
+	// A cgroup enforces the Limits "cpu", "memory" and "pids", and a request for "cpu" sets its weight. The pod runs
+	// without a limit that cannot be enforced: its status names that, and the node's log says why.
 	Cgroup string
-	// Configure may change the command of a pod or of its probe before it starts: its Path, Args, Env, Dir and SysProcAttr, for
-	// instance to set a Credential, which has the pod's own user, if any, before the call; the guards are judged by what it leaves.
-	// A Stdout or Stderr that it sets must be an *os.File. It cannot add ExtraFiles or a PID namespace.
-	// An error is that of the run or the probe. Calls are concurrent. Default: none.
+	// Configure may change the command of a pod or of its probe before it starts: its Path, Args, Env, Dir and
+	// SysProcAttr, for instance to set a Credential, which has the pod's own user, if any, before the call; the guards
+	// are judged by what it leaves. A Stdout or Stderr that it sets must be an *os.File. It cannot add ExtraFiles or a
+	// PID namespace. An error is that of the run or the probe. Calls are concurrent. Default: none.
 	Configure func(cmd *exec.Cmd, r runner.Running) error
 
 	services  map[string]string // only in the copy for one run: its Running.ServiceVariables
@@ -73,9 +77,9 @@ type Runner struct {
 
 // Run runs one pod. Call it at most once per call of cluster.Config.Run, with the Running that was given to that.
 //
-// The error of a process that fails has a method ExitCode() int: 128 plus the signal if one ended it, 127 if the program is missing,
-// 126 if it cannot be executed. Other errors: *clusterparts.FieldError for an invalid field or a pod without a Command; runner.ErrDetached;
-// *runner.GuardError; errors.ErrUnsupported on systems that are not Unix.
+// The error of a process that fails has a method ExitCode() int: 128 plus the signal if one ended it, 127 if the
+// program is missing, 126 if it cannot be executed. Other errors: *clusterparts.FieldError for an invalid field or a
+// pod without a Command; runner.ErrDetached; *runner.GuardError; errors.ErrUnsupported on systems that are not Unix.
 func (p Runner) Run(ctx context.Context, r runner.Running) error {
 	if r.Agent == nil {
 		return &clusterparts.FieldError{Object: "cluster.Processes", Path: "Running", Reason: "must come from a node"}

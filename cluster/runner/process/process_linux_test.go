@@ -58,7 +58,10 @@ func TestProcessEnvironment(t *testing.T) {
 	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: run}})
 	h.putPod("env", workload.Pod{
 		Command: []string{"env", "ARG=$(POD_NAME) $$(POD_NAME) $(UNKNOWN) $(A)"}, Restart: workload.Never,
-		Ports: []clusterparts.PodPort{{Name: "dns", Port: 53, Protocol: clusterparts.UDP}, {Name: "admin-http", Port: 8081}},
+		Ports: []clusterparts.PodPort{
+			{Name: "dns", Port: 53, Protocol: clusterparts.UDP},
+			{Name: "admin-http", Port: 8081},
+		},
 		Env: map[string]string{
 			"A": "$(Z)!", "Z": "$(SITE):$(PORT)", "LEVEL": "pod", "PATH": "/opt/bin:$(PATH)", "QUOTES": `'"; $HOME \`,
 			"log.level": "a b", "OPTIND": "x", "IFS": ":", "shim_go": "kept",
@@ -73,13 +76,31 @@ func TestProcessEnvironment(t *testing.T) {
 	if !strings.HasSuffix(got["HOME"], "/n1/pods/default_env/work") || got["PWD"] != got["HOME"] {
 		t.Errorf("HOME is %q, and it ran in %q", got["HOME"], got["PWD"])
 	}
-	maps.DeleteFunc(got, func(name, _ string) bool { return slices.Contains([]string{"HOME", "PWD", "SHLVL", "_"}, name) })
+	maps.DeleteFunc(got, func(name, _ string) bool {
+		return slices.Contains([]string{"HOME", "PWD", "SHLVL", "_"}, name)
+	})
 	ip := p.Status.Addrs[0].String()
 	want := map[string]string{
-		"POD_NAME": "env", "POD_NAMESPACE": "default", "NODE_NAME": "n1", "POD_IP": ip, "POD_IPS": ip, "SHARED": h.dir,
-		"PORT": "8081", "PORT_DNS": "53", "PORT_ADMIN_HTTP": "8081", "SITE": "north", "LEVEL": "pod", "A": "north:8081!", "Z": "north:8081",
-		"PATH": "/opt/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "QUOTES": `'"; $HOME \`,
-		"log.level": "a b", "OPTIND": "x", "IFS": ":", "shim_go": "kept", "ARG": "env $(POD_NAME) $(UNKNOWN) north:8081!",
+		"POD_NAME":        "env",
+		"POD_NAMESPACE":   "default",
+		"NODE_NAME":       "n1",
+		"POD_IP":          ip,
+		"POD_IPS":         ip,
+		"SHARED":          h.dir,
+		"PORT":            "8081",
+		"PORT_DNS":        "53",
+		"PORT_ADMIN_HTTP": "8081",
+		"SITE":            "north",
+		"LEVEL":           "pod",
+		"A":               "north:8081!",
+		"Z":               "north:8081",
+		"PATH":            "/opt/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+		"QUOTES":          `'"; $HOME \`,
+		"log.level":       "a b",
+		"OPTIND":          "x",
+		"IFS":             ":",
+		"shim_go":         "kept",
+		"ARG":             "env $(POD_NAME) $(UNKNOWN) north:8081!",
 	}
 	if !maps.Equal(got, want) {
 		t.Errorf("the environment is\n%q, want\n%q", got, want)
@@ -94,8 +115,15 @@ func TestProcessEnvironment(t *testing.T) {
 	}
 
 	db := shellPod(`echo "$VOLUME_RAW_DATA"; exec sleep 600`)
-	h.rollOut("default/db", workload.Set{Kind: workload.StatefulSet, Replicas: 1, Pod: db, Claims: []workload.Claim{{Name: "raw-data"}}})
-	h.eventually("it names its volume", func() bool { return strings.HasSuffix(h.readLog("db-0"), "/claims/default_raw-data-db-0\n") })
+	h.rollOut("default/db", workload.Set{
+		Kind:     workload.StatefulSet,
+		Replicas: 1,
+		Pod:      db,
+		Claims:   []workload.Claim{{Name: "raw-data"}},
+	})
+	h.eventually("it names its volume", func() bool {
+		return strings.HasSuffix(h.readLog("db-0"), "/claims/default_raw-data-db-0\n")
+	})
 }
 
 // stragglers starts a child in the pod's process group, and one in a group of its own.
@@ -108,7 +136,8 @@ func TestProcessLeavesNothingBehind(t *testing.T) {
 	h := startLocalProcesses(t, cluster.LocalConfig{})
 	expectGone := func(name string) {
 		t.Helper()
-		if alive := slices.DeleteFunc(h.awaitPIDs(name, 3), func(pid int) bool { return !isProcessAlive(pid) }); len(alive) > 0 {
+		alive := slices.DeleteFunc(h.awaitPIDs(name, 3), func(pid int) bool { return !isProcessAlive(pid) })
+		if len(alive) > 0 {
 			t.Errorf("%s: %v are alive after the pod's end", name, alive)
 		}
 	}
@@ -117,7 +146,10 @@ func TestProcessLeavesNothingBehind(t *testing.T) {
 	expectGone("ends")
 
 	// Its child must not get the signal: it is the pod's own business how that stops.
-	obeys := shellPod(`trap 'sleep 0.05; cut -d" " -f3 /proc/$(head -n1 $SHARED/obeys)/stat >$SHARED/child; exit' TERM;` + stragglers + "wait")
+	obeys := shellPod(
+		`trap 'sleep 0.05; cut -d" " -f3 /proc/$(head -n1 $SHARED/obeys)/stat >$SHARED/child; exit' TERM;` +
+			stragglers + "wait",
+	)
 	obeys.Grace = time.Hour
 	h.putPod("obeys", obeys)
 	h.awaitPIDs("obeys", 3)
@@ -145,7 +177,8 @@ func TestProcessIsRestartedWithBackoff(t *testing.T) {
 	began := time.Now()
 	h.putPod("flaky", p)
 	s := h.awaitPod("flaky", "finishes", workload.Pod.Finished).Status
-	if took := time.Since(began); s.Phase != workload.Succeeded || s.Restarts != 3 || took < (100+200+400)*time.Millisecond {
+	took := time.Since(began)
+	if s.Phase != workload.Succeeded || s.Restarts != 3 || took < (100+200+400)*time.Millisecond {
 		t.Errorf("%v with %d restarts after %v", s.Phase, s.Restarts, took)
 	}
 	if log := h.readLog("flaky"); log != "out 1\nerr 1\nout 2\nerr 2\nout 3\nerr 3\nout 4\nerr 4\n" {
@@ -157,14 +190,24 @@ func TestExecProbes(t *testing.T) {
 	t.Parallel()
 	h := startLocalProcesses(t, cluster.LocalConfig{})
 	hangs := shellJob("exec sleep 600")
-	hangs.Liveness = &workload.Probe{Command: shellPod("sleep 600; true").Command, Period: time.Millisecond, Timeout: 100 * time.Millisecond, Failures: 1}
+	hangs.Liveness = &workload.Probe{
+		Command:  shellPod("sleep 600; true").Command,
+		Period:   time.Millisecond,
+		Timeout:  100 * time.Millisecond,
+		Failures: 1,
+	}
 	h.putPod("hangs", hangs)
 	if exit := h.awaitExit("hangs"); exit.Code != 143 || !strings.Contains(exit.Message, "liveness probe failed") {
 		t.Errorf("it ended with %+v", exit)
 	}
 
 	p := shellPod(`echo $$ >>$SHARED/pids; exec sleep 600`)
-	p.Readiness = &workload.Probe{Command: []string{"cat", "$(SHARED)/ready"}, Period: 50 * time.Millisecond, Timeout: patience, Failures: 1}
+	p.Readiness = &workload.Probe{
+		Command:  []string{"cat", "$(SHARED)/ready"},
+		Period:   50 * time.Millisecond,
+		Timeout:  patience,
+		Failures: 1,
+	}
 	h.touchShared("ready")
 	h.putPod("probed", p)
 	since := h.awaitReady("probed").Status.ReadySince
@@ -182,7 +225,9 @@ func TestExecProbes(t *testing.T) {
 
 func TestProcessesEndWithNode(t *testing.T) {
 	t.Parallel()
-	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: cluster.Processes{EndWithNode: true}.Run}})
+	h := startLocalProcesses(t, cluster.LocalConfig{
+		Node: cluster.Config{Run: cluster.Processes{EndWithNode: true}.Run},
+	})
 	h.putPod("job", shellJob(`echo $$ >>$SHARED/pids; exec sleep 600`))
 	first := h.awaitPIDs("pids", 1)[0]
 	check(t, h.n.Close())
@@ -212,7 +257,8 @@ func TestForeignProcessIsNotAdopted(t *testing.T) {
 	defer foreign.Wait()
 	defer foreign.Process.Kill()
 	pid := func(pid int) string { return fmt.Sprintf(`"pid":%d,`, pid) }
-	text := strings.NewReplacer(pid(own), pid(foreign.Process.Pid), pid(shim), pid(foreign.Process.Pid)).Replace(string(must(os.ReadFile(record))(t)))
+	text := strings.NewReplacer(pid(own), pid(foreign.Process.Pid), pid(shim),
+		pid(foreign.Process.Pid)).Replace(string(must(os.ReadFile(record))(t)))
 	check(t, os.WriteFile(record, []byte(text), 0o600))
 	if strings.Count(text, pid(foreign.Process.Pid)) != 2 {
 		t.Fatalf("the record is %s", text)
@@ -242,8 +288,14 @@ func TestConfigureChangesTheCommand(t *testing.T) {
 		}
 		return nil
 	}
-	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: cluster.Processes{Configure: configure}.Run}})
-	cases := map[string]string{"wrapped": "exit status 3*: 19 yes", "refused": "Configure: not here", "piped": "only files as output"}
+	h := startLocalProcesses(t, cluster.LocalConfig{
+		Node: cluster.Config{Run: cluster.Processes{Configure: configure}.Run},
+	})
+	cases := map[string]string{
+		"wrapped": "exit status 3*: 19 yes",
+		"refused": "Configure: not here",
+		"piped":   "only files as output",
+	}
 	if canChangeUser() {
 		cases["user"] = "exit status 3* 65534"
 	}
@@ -265,15 +317,26 @@ func canChangeUser() bool {
 
 func TestProcessesRefuseBadFields(t *testing.T) {
 	t.Parallel()
-	if _, typed := errors.AsType[*clusterparts.FieldError](cluster.Processes{}.Run(t.Context(), cluster.Running{})); !typed {
+	_, typed := errors.AsType[*clusterparts.FieldError](cluster.Processes{}.Run(t.Context(), cluster.Running{}))
+	if !typed {
 		t.Error("a Running that no node has made is not refused")
 	}
 	plain := t.TempDir()
-	fields := map[string]cluster.Processes{"env": {Env: []string{"A=1", "B"}}, "relative": {Cgroup: "pods"}, "plain": {Cgroup: plain + "/pods"}}
-	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: func(ctx context.Context, r cluster.Running) error {
-		return fields[r.Name].Run(ctx, r)
-	}}})
-	for name, want := range map[string]string{"env": "Env[1]", "relative": "Cgroup", "plain": "not in a cgroup of version 2"} {
+	fields := map[string]cluster.Processes{
+		"env":      {Env: []string{"A=1", "B"}},
+		"relative": {Cgroup: "pods"},
+		"plain":    {Cgroup: plain + "/pods"},
+	}
+	h := startLocalProcesses(t, cluster.LocalConfig{
+		Node: cluster.Config{Run: func(ctx context.Context, r cluster.Running) error {
+			return fields[r.Name].Run(ctx, r)
+		}},
+	})
+	for name, want := range map[string]string{
+		"env":      "Env[1]",
+		"relative": "Cgroup",
+		"plain":    "not in a cgroup of version 2",
+	} {
 		h.putPod(name, shellJob("true"))
 		if exit := h.awaitExit(name); !strings.Contains(exit.Message, want) {
 			t.Errorf("%s: %q; want %q", name, exit.Message, want)
@@ -287,7 +350,8 @@ func TestProcessesRefuseBadFields(t *testing.T) {
 func TestOutputCanBeOpenedAgain(t *testing.T) {
 	t.Parallel()
 	h := startLocalProcesses(t, cluster.LocalConfig{})
-	h.putPod("p", shellJob(`echo one; echo two >/dev/stderr; echo three | tee /dev/stderr >/dev/null; seq 100000 >/dev/stdout`))
+	h.putPod("p",
+		shellJob(`echo one; echo two >/dev/stderr; echo three | tee /dev/stderr >/dev/null; seq 100000 >/dev/stdout`))
 	h.awaitExit("p")
 	rest, found := strings.CutPrefix(h.readLog("p"), "one\ntwo\nthree\n")
 	if first, last := expectSequence(t, rest); !found || first != 1 || last != 100000 {
@@ -299,7 +363,9 @@ func TestOutputCanBeOpenedAgain(t *testing.T) {
 func TestDaemonThatKeepsItsOutputIsKilled(t *testing.T) {
 	t.Parallel()
 	h := startLocalProcesses(t, cluster.LocalConfig{})
-	h.putPod("p", shellJob(`setsid sh -c 'echo $$ >>$SHARED/pid; exec sleep 600' & until [ -s $SHARED/pid ]; do sleep 0.01; done`))
+	h.putPod("p", shellJob(
+		`setsid sh -c 'echo $$ >>$SHARED/pid; exec sleep 600' & until [ -s $SHARED/pid ]; do sleep 0.01; done`,
+	))
 	h.awaitExit("p")
 	if isProcessAlive(h.awaitPIDs("pid", 1)[0]) {
 		t.Error("it lives on")
@@ -308,7 +374,9 @@ func TestDaemonThatKeepsItsOutputIsKilled(t *testing.T) {
 
 func TestStatusHasNoValueOfEnv(t *testing.T) {
 	t.Parallel()
-	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: cluster.Processes{Env: []string{"KEY=hunter3"}}.Run}})
+	h := startLocalProcesses(t, cluster.LocalConfig{
+		Node: cluster.Config{Run: cluster.Processes{Env: []string{"KEY=hunter3"}}.Run},
+	})
 	for name, c := range map[string]struct {
 		command, probe []string
 		path, want     string
@@ -318,12 +386,17 @@ func TestStatusHasNoValueOfEnv(t *testing.T) {
 		"probe":    {probe: []string{"mysql -p$(PW)"}, want: `"mysql -p$(PW)"`},
 		"output":   {probe: []string{"sh", "-c", "printf %500s | tr ' ' x; echo $PW $KEY; exit 1"}, want: "x$(PW) $(KEY)"},
 	} {
-		p := workload.Pod{Command: c.command, Restart: workload.Never, Env: map[string]string{"PW": "hunter2-and-a-long-rest"}}
+		p := workload.Pod{
+			Command: c.command,
+			Restart: workload.Never,
+			Env:     map[string]string{"PW": "hunter2-and-a-long-rest"},
+		}
 		if c.path != "" {
 			p.Env["PATH"] = c.path
 		}
 		if c.probe != nil {
-			p.Command, p.Liveness = []string{"sleep", "600"}, &workload.Probe{Command: c.probe, Period: time.Millisecond, Timeout: patience, Failures: 1}
+			p.Command = []string{"sleep", "600"}
+			p.Liveness = &workload.Probe{Command: c.probe, Period: time.Millisecond, Timeout: patience, Failures: 1}
 		}
 		h.putPod(name, p)
 		if got := h.awaitExit(name).Message; strings.Contains(got, "hunter") || !strings.Contains(got, c.want) {

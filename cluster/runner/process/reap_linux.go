@@ -11,10 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// adoptsOrphans reports whether this process becomes the parent of those that lose theirs, as in a container without an init.
+// adoptsOrphans reports whether this process becomes the parent of those that lose theirs, as in a container without an
+// init.
 func adoptsOrphans() bool {
 	var subreaper int32
-	_, _, _ = unix.Syscall(unix.SYS_PRCTL, unix.PR_GET_CHILD_SUBREAPER, uintptr(unsafe.Pointer(&subreaper)), 0) // if it fails, it is none
+	// If it fails, it is none.
+	_, _, _ = unix.Syscall(unix.SYS_PRCTL, unix.PR_GET_CHILD_SUBREAPER, uintptr(unsafe.Pointer(&subreaper)), 0)
 	return os.Getpid() == 1 || subreaper != 0
 }
 
@@ -23,8 +25,8 @@ func hasEndedChild() bool {
 	return unix.Waitid(unix.P_ALL, 0, &info, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil) == nil && info.Signo != 0
 }
 
-// reapOrphans waits for the ended processes of a pod, and for no other child: the program has its own. It reports whether another
-// call may find more.
+// reapOrphans waits for the ended processes of a pod, and for no other child: the program has its own. It reports
+// whether another call may find more.
 func (p *process) reapOrphans(sessions []int) (more bool) {
 	p.probesMu.Lock()
 	defer p.probesMu.Unlock()

@@ -44,23 +44,25 @@ func (id processID) sendSignal(signal syscall.Signal) {
 	}
 }
 
-// reap does nothing unless the process has ended and is a child of this program, as it also is after a Close and an Open.
+// reap does nothing unless the process has ended and is a child of this program, as it also is after a Close and an
+// Open.
 func (id processID) reap() {
 	if id.Start != "" && inspectProcess(id.PID).start == id.Start {
 		_, _ = syscall.Wait4(id.PID, nil, syscall.WNOHANG, nil)
 	}
 }
 
-// releaseProcess lets go of a command that has started. Wait would hold a thread, and could not be given up when the pod detaches.
+// releaseProcess lets go of a command that has started. Wait would hold a thread, and could not be given up when the
+// pod detaches.
 func releaseProcess(cmd *exec.Cmd) processID {
 	id := processID{cmd.Process.Pid, inspectProcess(cmd.Process.Pid).start}
 	_ = cmd.Process.Release() // it fails only after Wait
 	return id
 }
 
-// processRecord is the file by which the next node process finds a pod's process. It is written before the gate opens, and stays
-// after a process has ended by itself, because the node process may die before it has recorded the end of the pod. It is not synced:
-// a crash of the machine ends the process too.
+// processRecord is the file by which the next node process finds a pod's process. It is written before the gate opens,
+// and stays after a process has ended by itself, because the node process may die before it has recorded the end of the
+// pod. It is not synced: a crash of the machine ends the process too.
 type processRecord struct {
 	Version  int       `json:"version"`
 	Shim     processID `json:"shim"`
@@ -84,7 +86,8 @@ func writeProcessRecord(dir string, record *processRecord) error {
 	return atomicfile.Write(filepath.Join(dir, processRecordFile), data)
 }
 
-// readProcessRecord returns nil if there is none. One that is damaged is left from a crash of the machine, and counts as none.
+// readProcessRecord returns nil if there is none. One that is damaged is left from a crash of the machine, and counts
+// as none.
 func readProcessRecord(dir string) (*processRecord, error) {
 	data, err := os.ReadFile(filepath.Join(dir, processRecordFile))
 	if err != nil {
@@ -95,7 +98,8 @@ func readProcessRecord(dir string) (*processRecord, error) {
 	case record.Version > recordVersion:
 		return nil, fmt.Errorf("cluster: %s in %s has format version %d, and this program reads %d: %w",
 			processRecordFile, dir, record.Version, recordVersion, raftstore.ErrVersion)
-	case err != nil || record.Shim.PID <= 1 || record.Main.PID <= 1 || record.Copier.Start != "" && record.Copier.PID <= 1:
+	case err != nil || record.Shim.PID <= 1 || record.Main.PID <= 1 ||
+		record.Copier.Start != "" && record.Copier.PID <= 1:
 		return nil, nil
 	}
 	return &record, nil
@@ -108,11 +112,13 @@ func remains(r runner.Running) bool {
 		if c.Name != r.MainName() {
 			dir = filepath.Join(dir, containersDir, c.Name)
 		}
-		if i := slices.IndexFunc(r.Status.Containers, func(s workload.ContainerStatus) bool { return s.Name == c.Name }); i >= 0 {
+		i := slices.IndexFunc(r.Status.Containers, func(s workload.ContainerStatus) bool { return s.Name == c.Name })
+		if i >= 0 {
 			restarts = r.Status.Containers[i].Restarts
 		}
 		record, err := readProcessRecord(dir)
-		if err != nil || record != nil && (record.Shim.isAlive() || record.Main.isAlive() || record.Restarts >= restarts && readProcessStatus(dir).exited) {
+		if err != nil || record != nil && (record.Shim.isAlive() || record.Main.isAlive() ||
+			record.Restarts >= restarts && readProcessStatus(dir).exited) {
 			return true
 		}
 	}
@@ -132,10 +138,11 @@ func ignoreNotExist(err error) error {
 
 // processStatus is what the shim has written to the status file.
 type processStatus struct {
-	started   bool // the gate was opened
-	exited    bool
-	code      int
-	oomKilled bool // the kernel killed in its cgroup for lack of memory; the node adds this before it removes the cgroup
+	started bool // the gate was opened
+	exited  bool
+	code    int
+	// The kernel killed in its cgroup for lack of memory; the node adds this before it removes the cgroup.
+	oomKilled bool
 }
 
 const outOfMemoryMark = "oom"

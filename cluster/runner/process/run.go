@@ -75,13 +75,15 @@ func (s *processRun) reachStep(step string) {
 func (s *processRun) warnUnenforced(enforced []string, reason string) {
 	for _, name := range slices.Sorted(maps.Keys(s.pod.Limits)) {
 		if !slices.Contains(enforced, name) {
-			s.pod.Agent.WarnOnce("limit "+name, "a limit is not enforced on this node", "limit", name, "pod", s.pod.Key(), "reason", reason)
+			s.pod.Agent.WarnOnce("limit "+name, "a limit is not enforced on this node",
+				"limit", name, "pod", s.pod.Key(), "reason", reason)
 		}
 	}
 }
 
-// resumeProcess deals with what an earlier run has left. Unless it is done, no process runs, and one is to be started. It does not
-// ask Running.Resumed: a pod with AtMostOne is told to stop once before its node has a lease, and its exit status must survive that.
+// resumeProcess deals with what an earlier run has left. Unless it is done, no process runs, and one is to be started.
+// It does not ask Running.Resumed: a pod with AtMostOne is told to stop once before its node has a lease, and its exit
+// status must survive that.
 func (s *processRun) resumeProcess(ctx context.Context) (done bool, err error) {
 	record, err := readProcessRecord(s.pod.StateDir)
 	if err != nil {
@@ -95,7 +97,8 @@ func (s *processRun) resumeProcess(ctx context.Context) (done bool, err error) {
 	p.processRecord = *record
 	switch shimAlive := p.Shim.isAlive(); {
 	case shimAlive && !p.Tethered:
-		if len(s.pod.Security.Guards()) == 0 { // an earlier version of the program may have started it, and said nothing
+		if len(s.pod.Security.Guards()) == 0 {
+			// An earlier version of the program may have started it, and said nothing.
 			_ = s.pod.Agent.Enforces(nil, p.cgroup.enforcedLimits()) // there is nothing to refuse
 		}
 		if err := s.superviseProcess(ctx, p); err != nil {
@@ -171,7 +174,8 @@ func (s *processRun) superviseProcess(ctx context.Context, p *process) error {
 			kill = true
 		}
 		if !p.Tethered && !s.isTethered() && errors.Is(context.Cause(ctx), runner.ErrNodeClosed) {
-			return runner.ErrDetached // even if it has just ended: the node would not record that any more, and the next node process will
+			// Even if it has just ended: the node would not record that any more, and the next node process will.
+			return runner.ErrDetached
 		}
 		if !over && !p.signalled && p.Main.isAlive() {
 			p.signalled = true
@@ -207,11 +211,13 @@ func pollProcess(ctx context.Context, id processID, interval time.Duration) {
 	}
 }
 
-// killPatience is how long a killed process may take to go. One that takes longer is stuck in the kernel, or is another user's.
+// killPatience is how long a killed process may take to go. One that takes longer is stuck in the kernel, or is another
+// user's.
 const killPatience = 10 * time.Second
 
-// clearProcess kills all that is left of a process, and waits until it has let go of its ports and files. The shim or the process must
-// have been alive a moment ago, so that the numbers of their sessions and groups cannot be those of others.
+// clearProcess kills all that is left of a process, and waits until it has let go of its ports and files. The shim or
+// the process must have been alive a moment ago, so that the numbers of their sessions and groups cannot be those of
+// others.
 func (s *processRun) clearProcess(p *process) {
 	var leaders []int
 	if shim := inspectProcess(p.Shim.PID); shim.start == "" || shim.start == p.Shim.Start || p.Shim.Start == "" {
@@ -264,7 +270,8 @@ func (s *processRun) clearCgroup(p *process) {
 	}
 }
 
-// concludeProcess returns Run's result. The end of a process that the node has stopped is not the pod's, so a later run must not find it.
+// concludeProcess returns Run's result. The end of a process that the node has stopped is not the pod's, so a later run
+// must not find it.
 func (s *processRun) concludeProcess(p *process, status processStatus) error {
 	var err error
 	if p.signalled {
@@ -277,7 +284,10 @@ func (s *processRun) concludeProcess(p *process, status processStatus) error {
 	case status.oomKilled && s.pod.Limits["memory"] == 0:
 		return &exitError{cmp.Or(status.code, killed), errors.New("OOMKilled: its machine ran out of memory")}
 	case status.oomKilled:
-		return &exitError{cmp.Or(status.code, killed), fmt.Errorf("OOMKilled: it ran out of memory, with a limit of %d bytes", s.pod.Limits["memory"])}
+		return &exitError{
+			cmp.Or(status.code, killed),
+			fmt.Errorf("OOMKilled: it ran out of memory, with a limit of %d bytes", s.pod.Limits["memory"]),
+		}
 	case !status.exited:
 		return &exitError{killed, fmt.Errorf("exit status %d (SIGKILL)", killed)}
 	case status.code > 128 && signal != "":

@@ -37,8 +37,8 @@ func credentialOf(s workload.Security) *syscall.Credential {
 	return c
 }
 
-// primaryGroup gives a user that the machine does not know the group with its number. A container would get group 0, which on
-// the machine has rights.
+// primaryGroup gives a user that the machine does not know the group with its number. A container would get group 0,
+// which on the machine has rights.
 func primaryGroup(user int) uint32 {
 	text, _ := os.ReadFile("/etc/passwd") // without it no user is known
 	for line := range strings.Lines(string(text)) {
@@ -51,7 +51,8 @@ func primaryGroup(user int) uint32 {
 	return uint32(user)
 }
 
-// declareGuards judges by the command as Configure has left it. The error says what each guard that is refused would need.
+// declareGuards judges by the command as Configure has left it. The error says what each guard that is refused would
+// need.
 func declareGuards(cmd *exec.Cmd, r runner.Running, limits []string) error {
 	s, user, group := r.Security, os.Geteuid(), os.Getegid()
 	if c := cmd.SysProcAttr.Credential; c != nil {
@@ -96,5 +97,6 @@ func templateName(r runner.Running, claim string) string {
 }
 
 func isReadOnlyClaim(r runner.Running, claim string) bool {
-	return slices.Contains(r.Security.ReadOnlyClaims, claim) || slices.Contains(r.Security.ReadOnlyClaims, templateName(r, claim))
+	return slices.Contains(r.Security.ReadOnlyClaims, claim) ||
+		slices.Contains(r.Security.ReadOnlyClaims, templateName(r, claim))
 }

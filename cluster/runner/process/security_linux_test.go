@@ -23,15 +23,25 @@ func needRoot(t *testing.T) {
 	}
 }
 
-// runWithClaim runs a script in the only pod of a StatefulSet that has the claim "data", and returns its output. A probe has to
-// run it with the same result.
+// runWithClaim runs a script in the only pod of a StatefulSet that has the claim "data", and returns its output. A
+// probe has to run it with the same result.
 func (h *realTime) runWithClaim(name string, security workload.Security, script string) string {
 	h.t.Helper()
 	p := shellPod(`{ ` + script + `; } >out 2>/dev/null; cat out >/dev/stdout; touch done; exec sleep 600`)
 	p.Security, p.Env = security, map[string]string{"SHARED": h.dir}
-	p.Readiness = &workload.Probe{Command: shellPod(`[ -e done ] && { ` + script + `; } 2>/dev/null | cmp - out >/dev/stdout`).Command, Timeout: patience}
-	h.rollOut("default/"+name, workload.Set{Kind: workload.StatefulSet, Replicas: 1, Pod: p, Claims: []workload.Claim{{Name: "data"}}})
-	want := must(os.ReadFile(must(filepath.Glob(filepath.Join(filepath.Dir(h.dir), "*/n1/pods/default_"+name+"-0/work/out")))(h.t)[0]))(h.t)
+	p.Readiness = &workload.Probe{
+		Command: shellPod(`[ -e done ] && { ` + script + `; } 2>/dev/null | cmp - out >/dev/stdout`).Command,
+		Timeout: patience,
+	}
+	h.rollOut("default/"+name, workload.Set{
+		Kind:     workload.StatefulSet,
+		Replicas: 1,
+		Pod:      p,
+		Claims:   []workload.Claim{{Name: "data"}},
+	})
+	want := must(os.ReadFile(
+		must(filepath.Glob(filepath.Join(filepath.Dir(h.dir), "*/n1/pods/default_"+name+"-0/work/out")))(h.t)[0],
+	))(h.t)
 	h.eventually("its log has its output", func() bool { return h.readLog(name+"-0") == string(want) })
 	return strings.Join(strings.Fields(string(want)), " ")
 }
@@ -46,10 +56,13 @@ func TestPodRunsAsItsUser(t *testing.T) {
 		}
 		return nil
 	}
-	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: cluster.Processes{Configure: configure}.Run}})
+	h := startLocalProcesses(t, cluster.LocalConfig{
+		Node: cluster.Config{Run: cluster.Processes{Configure: configure}.Run},
+	})
 	check(t, os.Chmod(filepath.Dir(h.dir), 0o700))
 	const script = `id -u; id -G; cd $VOLUME_DATA && echo >>sub/old; echo >>new; stat -c %u:%g . new sub/old; ls -A ../..; cd $HOME`
-	h.runWithClaim("db", workload.Security{}, `mkdir -p $VOLUME_DATA/sub; touch $VOLUME_DATA/sub/old; ln -sf $SHARED $VOLUME_DATA/link`)
+	h.runWithClaim("db", workload.Security{},
+		`mkdir -p $VOLUME_DATA/sub; touch $VOLUME_DATA/sub/old; ln -sf $SHARED $VOLUME_DATA/link`)
 	for _, c := range []struct {
 		name     string
 		security workload.Security
@@ -75,7 +88,8 @@ func TestFSGroupLeavesAPathAlone(t *testing.T) {
 	check(t, os.WriteFile(dir+"/key", nil, 0o600))
 	volume := workload.PersistentVolume{Size: 1, Path: dir, Claim: "default/data-db-0"}
 	must(h.n.PersistentVolumes.Put(h.ctx, "keys", volume))(t)
-	if got := h.runWithClaim("db", workload.Security{FSGroup: new(7)}, `stat -c '%g %a' $VOLUME_DATA/key`); got != "0 600" {
+	got := h.runWithClaim("db", workload.Security{FSGroup: new(7)}, `stat -c '%g %a' $VOLUME_DATA/key`)
+	if got != "0 600" {
 		t.Errorf("the file's group and mode are %s", got)
 	}
 }
@@ -111,8 +125,12 @@ func (h *realTime) expectRefusal(name string, security workload.Security, parts 
 	p := shellJob("echo ran")
 	p.Security = security
 	h.putPod(name, p)
-	s := h.awaitPod(name, "is refused", func(p workload.Pod) bool { return p.Finished() || strings.Contains(p.Status.Message, "cannot start") }).Status
-	if s.Exit != nil || h.readLog(name) != "" || slices.ContainsFunc(parts, func(part string) bool { return !strings.Contains(s.Message, part) }) {
+	s := h.awaitPod(name, "is refused", func(p workload.Pod) bool {
+		return p.Finished() || strings.Contains(p.Status.Message, "cannot start")
+	}).Status
+	if s.Exit != nil || h.readLog(name) != "" || slices.ContainsFunc(parts, func(part string) bool {
+		return !strings.Contains(s.Message, part)
+	}) {
 		h.t.Errorf("%s: %+v; want %q", name, s, parts)
 	}
 }
@@ -126,12 +144,15 @@ func TestGuardsThatAreNotEnforcedRefuse(t *testing.T) {
 		}
 		return nil
 	}
-	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: cluster.Processes{Configure: configure}.Run, Waive: []string{"sysctls"}}})
+	h := startLocalProcesses(t, cluster.LocalConfig{
+		Node: cluster.Config{Run: cluster.Processes{Configure: configure}.Run, Waive: []string{"sysctls"}},
+	})
 	h.expectRefusal("no-user", workload.Security{NonRoot: true}, "runAsNonRoot", "give it a user")
 	h.expectRefusal("user-0", workload.Security{NonRoot: true, User: new(0)}, "runAsNonRoot")
 	h.expectRefusal("overruled", workload.Security{User: new(0)}, "runAsUser", "user 65534")
 	h.expectRefusal("slip", workload.Security{DropCapabilities: []string{"AL"}}, "capabilities", "unknown name")
-	h.expectRefusal("seccomp", workload.Security{Other: []string{"seccompProfile", "sysctls"}}, "(Config.Waive) seccompProfile")
+	h.expectRefusal("seccomp", workload.Security{Other: []string{"seccompProfile", "sysctls"}},
+		"(Config.Waive) seccompProfile")
 }
 
 // TestProcessesAsOrdinaryUser runs this when root runs the tests.
@@ -141,9 +162,12 @@ func TestGuardsOfAnOrdinaryUser(t *testing.T) {
 		return
 	}
 	h := startLocalProcesses(t, cluster.LocalConfig{})
-	h.expectRefusal("other", workload.Security{User: new(os.Geteuid() + 1), ReadOnlyRoot: true}, "readOnlyRootFilesystem, runAsUser", "CAP_SYS_ADMIN")
+	h.expectRefusal("other", workload.Security{User: new(os.Geteuid() + 1), ReadOnlyRoot: true},
+		"readOnlyRootFilesystem, runAsUser", "CAP_SYS_ADMIN")
 	own := workload.Security{User: new(os.Geteuid()), NonRoot: true, DropCapabilities: []string{"ALL"}}
-	if got, want := h.runWithClaim("own", own, "id -u; grep NoNewPrivs /proc/self/status"), fmt.Sprint(os.Geteuid(), " NoNewPrivs: 1"); got != want {
+	got := h.runWithClaim("own", own, "id -u; grep NoNewPrivs /proc/self/status")
+	want := fmt.Sprint(os.Geteuid(), " NoNewPrivs: 1")
+	if got != want {
 		t.Errorf("%q, want %q", got, want)
 	}
 }

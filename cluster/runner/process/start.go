@@ -24,13 +24,15 @@ import (
 // errLeaseInDoubt means that a pod with AtMostOne was not started, or was killed by its watchdog. It has not failed.
 var errLeaseInDoubt = errors.New("cluster: the node's lease is in doubt")
 
-// startProcess starts the pod's program. Wherever the node process dies in here, either the process is recorded or its gate never
-// opens. If it returns a process, that is to be cleared away even if there is an error.
+// startProcess starts the pod's program. Wherever the node process dies in here, either the process is recorded or its
+// gate never opens. If it returns a process, that is to be cleared away even if there is an error.
 func (s *processRun) startProcess() (_ *process, err error) {
 	if err := cmp.Or(s.validateStart(s.pod), removeProcessRecord(s.pod.StateDir)); err != nil {
 		return nil, err
 	}
-	p := &process{processRecord: processRecord{Version: recordVersion, Restarts: s.pod.Status.Restarts, Tethered: s.isTethered()}}
+	p := &process{
+		processRecord: processRecord{Version: recordVersion, Restarts: s.pod.Status.Restarts, Tethered: s.isTethered()},
+	}
 	cmd, err := s.buildCommand(s.pod, slices.Concat(s.pod.Command, s.pod.Args))
 	if err != nil {
 		return nil, err
@@ -78,7 +80,8 @@ func (s *processRun) startProcess() (_ *process, err error) {
 			return p, fmt.Errorf("cluster: starting the watchdog: %w", err)
 		}
 	}
-	// The lease is asked again after the watchdog is armed: a stall before that point would have made its time too long.
+	// The lease is asked again after the watchdog is armed: a stall before that point would have made its time too
+	// long.
 	if s.pod.AtMostOne && (s.feedWatchdog(p) != nil || p.armedUntil.IsZero() || s.pod.Agent.GoneBy().IsZero()) {
 		return p, errLeaseInDoubt
 	}
@@ -142,7 +145,8 @@ func (s *processRun) startShim(p *process, cmd *exec.Cmd) (gate, output *os.File
 	if err := errors.Join(errs[:]...); err != nil {
 		return gate, output, fmt.Errorf("cluster: starting a process: %w", err)
 	}
-	cmd.ExtraFiles, cmd.Stdout, cmd.Stderr = given[:5], cmp.Or[io.Writer](cmd.Stdout, given[5]), cmp.Or[io.Writer](cmd.Stderr, given[5])
+	cmd.ExtraFiles, cmd.Stdout, cmd.Stderr =
+		given[:5], cmp.Or[io.Writer](cmd.Stdout, given[5]), cmp.Or[io.Writer](cmd.Stderr, given[5])
 	var group cgroup
 	if p.cgroup.isPlain() {
 		group = p.cgroup
@@ -172,7 +176,8 @@ func (p *process) learnMainPID() error {
 	return nil
 }
 
-// feedWatchdog passes on a renewal of the node's lease. Each costs the watchdog two forks, so it waits until it is needed.
+// feedWatchdog passes on a renewal of the node's lease. Each costs the watchdog two forks, so it waits until it is
+// needed.
 func (s *processRun) feedWatchdog(p *process) error {
 	lease, deadline := s.pod.Lease, s.pod.Agent.GoneBy()
 	if !deadline.After(p.armedUntil) || time.Until(p.armedUntil) > lease {

@@ -17,7 +17,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// inspectProcess asks ps, as these systems have no common interface for it. The start is a date, so it covers the boot too.
+// inspectProcess asks ps, as these systems have no common interface for it. The start is a date, so it covers the boot
+// too.
 func inspectProcess(pid int) processState {
 	if pid <= 1 || errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) {
 		return processState{}

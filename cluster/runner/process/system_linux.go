@@ -37,7 +37,8 @@ func killSessions(leaders []int) (found bool) {
 		_ = unix.Kill(-leader, unix.SIGKILL) // at one stroke, which no fork escapes
 	}
 	for _, pid := range listPIDs() {
-		if session, err := unix.Getsid(pid); err == nil && slices.Contains(leaders, session) && !inspectProcess(pid).ended {
+		session, err := unix.Getsid(pid)
+		if err == nil && slices.Contains(leaders, session) && !inspectProcess(pid).ended {
 			found = unix.Kill(pid, unix.SIGKILL) == nil || found
 		}
 	}
@@ -60,7 +61,8 @@ func awaitForeignProcess(ctx context.Context, id processID) {
 	}
 }
 
-// raiseOOMScore has the kernel kill the pod before the node, and as Kubernetes does, first those that have requested no memory.
+// raiseOOMScore has the kernel kill the pod before the node, and as Kubernetes does, first those that have requested no
+// memory.
 func raiseOOMScore(pid int, r runner.Running) {
 	score := 1000
 	if r.Requests["memory"] > 0 {
@@ -68,7 +70,8 @@ func raiseOOMScore(pid int, r runner.Running) {
 		own, _ := strconv.Atoi(string(bytes.TrimSpace(text)))
 		score = min(max(own, 0)+900, 1000)
 	}
-	if err := os.WriteFile(procPath(pid, "oom_score_adj"), []byte(strconv.Itoa(score)), 0); err != nil && (processID{pid, inspectProcess(pid).start}).isAlive() {
+	err := os.WriteFile(procPath(pid, "oom_score_adj"), []byte(strconv.Itoa(score)), 0)
+	if err != nil && (processID{pid, inspectProcess(pid).start}).isAlive() {
 		r.Agent.WarnOnce("OOM score", "pods have the OOM score of the node", "pod", r.Key(), "error", err)
 	}
 }

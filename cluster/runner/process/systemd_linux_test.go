@@ -19,12 +19,17 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// serveAsService is the program of a unit, with the arguments SHARED and CGROUP. At each start it puts a pod that lasts, and a new one
-// that outgrows its limit. It writes the status of that one to the file "hog".
+// serveAsService is the program of a unit, with the arguments SHARED and CGROUP. At each start it puts a pod that
+// lasts, and a new one that outgrows its limit. It writes the status of that one to the file "hog".
 func serveAsService(args []string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	n, err := cluster.Open(cluster.Config{Name: "n1", Dir: args[0] + "/node", Listen: "127.0.0.1:7000", Run: cluster.Processes{Cgroup: args[1]}.Run})
+	n, err := cluster.Open(cluster.Config{
+		Name:   "n1",
+		Dir:    args[0] + "/node",
+		Listen: "127.0.0.1:7000",
+		Run:    cluster.Processes{Cgroup: args[1]}.Run,
+	})
 	if err != nil {
 		return err
 	}
@@ -71,7 +76,8 @@ func (h systemdTest) run(command ...string) {
 func (h systemdTest) expectLimitEnforced(when string) {
 	h.t.Helper()
 	h.eventually("the hog ends "+when, func() bool { return len(h.sharedLines("hog")) > 0 })
-	if status := h.sharedLines("hog")[0]; !strings.Contains(status, "with a limit of 16777216 bytes") || strings.Contains(status, "unenforced") {
+	status := h.sharedLines("hog")[0]
+	if !strings.Contains(status, "with a limit of 16777216 bytes") || strings.Contains(status, "unenforced") {
 		h.t.Errorf("%s: %s", when, status)
 	}
 	check(h.t, os.Remove(h.dir+"/hog"))
@@ -81,19 +87,24 @@ func TestUnitUnderSystemd(t *testing.T) {
 	h := newSystemdTest(t)
 	dropIn := "/run/systemd/system/clusterparts.service.d/test.conf"
 	check(t, os.MkdirAll(filepath.Dir(dropIn), 0o755))
-	text := fmt.Sprintf("[Service]\nStandardError=tty\nExecStart=\nExecStart=%s as-service %s \"\"\n", testBinary(t), h.dir)
+	text := fmt.Sprintf("[Service]\nStandardError=tty\nExecStart=\nExecStart=%s as-service %s \"\"\n",
+		testBinary(t), h.dir)
 	check(t, os.WriteFile(dropIn, []byte(text), 0o644))
 	h.run("systemctl", "daemon-reload")
 	h.run("systemctl", "start", "clusterparts")
 	h.expectLimitEnforced("at first")
 	pid := h.awaitPIDs("pids", 1)[0]
-	group := strings.TrimSpace(strings.TrimPrefix(string(must(os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid)))(t)), "0::"))
+	group := strings.TrimSpace(strings.TrimPrefix(string(must(os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid)))(t)),
+		"0::"))
 	if !strings.HasPrefix(group, "/system.slice/clusterparts-pods.service/default_lasting_") {
 		t.Errorf("the pod is in %s", group)
 	}
 	h.run("systemctl", "set-property", "--runtime", "clusterparts-pods", "MemoryMax=90%")
 	logSize := func() int64 { return must(os.Stat(h.dir + "/node/pods/default_lasting/log"))(t).Size() }
-	for _, command := range [][]string{{"restart", "clusterparts"}, {"kill", "--kill-who=main", "--signal=KILL", "clusterparts"}} {
+	for _, command := range [][]string{
+		{"restart", "clusterparts"},
+		{"kill", "--kill-who=main", "--signal=KILL", "clusterparts"},
+	} {
 		h.run("systemctl", "daemon-reload")
 		h.run(append([]string{"systemctl"}, command...)...)
 		h.expectLimitEnforced("after " + command[0])

@@ -27,7 +27,8 @@ func (s *processRun) measure(p *process) (u runner.Usage) {
 		u.Memory, u.CPU = u.Memory+measureMemory(pid), u.CPU+measureCPU(pid)
 		for descriptor, target := range listOpenFiles(pid) {
 			var f unix.Stat_t
-			if strings.HasSuffix(target, deletedSuffix) && unix.Stat(descriptor, &f) == nil && f.Dev == dir.Dev && f.Nlink == 0 && !counted[f.Ino] {
+			if strings.HasSuffix(target, deletedSuffix) && unix.Stat(descriptor, &f) == nil && f.Dev == dir.Dev &&
+				f.Nlink == 0 && !counted[f.Ino] {
 				counted[f.Ino], u.Disk = true, u.Disk+f.Blocks*512
 			}
 		}
@@ -48,8 +49,9 @@ func measureCPU(pid int) (used time.Duration) {
 	return used
 }
 
-// measureMemory divides a shared page among its processes. Otherwise a server that forks for each client would seem many times its
-// size, and be evicted in the place of another pod. Before Linux 5.3, and for another user's process, pages count in full.
+// measureMemory divides a shared page among its processes. Otherwise a server that forks for each client would seem
+// many times its size, and be evicted in the place of another pod. Before Linux 5.3, and for another user's process,
+// pages count in full.
 func measureMemory(pid int) int64 {
 	if bytes, found := sumKiB(procPath(pid, "smaps_rollup"), "Pss_Anon:", "Pss_Shmem:"); found {
 		return bytes

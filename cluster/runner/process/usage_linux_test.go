@@ -55,7 +55,8 @@ func TestProcessorTimeIncludesChildrenThatHaveEnded(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Each of the four numbers is rounded down to a tick, and the shell's end takes a little.
-	if used := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime(); measured == 0 || (used-measured).Abs() > 50*time.Millisecond+used/10 {
+	used := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+	if measured == 0 || (used-measured).Abs() > 50*time.Millisecond+used/10 {
 		t.Errorf("measured %v, and wait4 says %v", measured, used)
 	}
 }

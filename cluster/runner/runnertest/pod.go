@@ -25,7 +25,8 @@ import (
 
 const (
 	lease = 2 * time.Second
-	// quietTime is how long something must not happen. On a busy machine that lets a fault pass, and never fails a good runner.
+	// quietTime is how long something must not happen. On a busy machine that lets a fault pass, and never fails a good
+	// runner.
 	quietTime = 300 * time.Millisecond
 )
 
@@ -45,7 +46,12 @@ type pod struct {
 }
 
 func newPod(t *testing.T, cfg Config) *pod {
-	p := &pod{T: t, cfg: cfg, shared: sharedDir(t.TempDir()), logs: &podlog.Logs{Root: poddir.Root(t.TempDir()), FileSize: 1 << 20, Files: 2}}
+	p := &pod{
+		T:      t,
+		cfg:    cfg,
+		shared: sharedDir(t.TempDir()),
+		logs:   &podlog.Logs{Root: poddir.Root(t.TempDir()), FileSize: 1 << 20, Files: 2},
+	}
 	p.node = &podrun.Node{
 		Network: clusterparts.SystemNetwork{}, GoneBy: p.goneBy, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
 		ReportMetric: func(context.Context, workload.Pod, string, float64) error { return nil },
@@ -53,7 +59,12 @@ func newPod(t *testing.T, cfg Config) *pod {
 	p.row = workload.Pod{
 		Namespace: "runnertest", Name: "pod-" + strings.ToLower(rand.Text()[:10]), Command: p.shell(script),
 		Annotations: map[string]string{sharedKey: string(p.shared)}, Grace: time.Hour,
-		Status: workload.PodStatus{Node: "n1", Placement: 1, Phase: workload.Starting, Addrs: []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1})}},
+		Status: workload.PodStatus{
+			Node:      "n1",
+			Placement: 1,
+			Phase:     workload.Starting,
+			Addrs:     []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1})},
+		},
 	}
 	if cfg.Adapt != nil {
 		cfg.Adapt(&p.row, string(p.shared))
@@ -130,8 +141,15 @@ func (p *pod) prepare(resumed bool) *call {
 	c := &call{pod: p, kill: sync.OnceFunc(func() { close(kill) }), returned: make(chan struct{})}
 	c.ctx, c.stop = context.WithCancelCause(context.Background())
 	c.running = runner.Running{
-		Pod: p.row, Resumed: resumed, Kill: kill, Fence: p.row.PlacementFence(), Dir: p.logs.Root.Work(key), StateDir: p.logs.Root.Of(key),
-		PodStateDir: p.logs.Root.Of(key), Network: p.node.Network, Lease: lease,
+		Pod:         p.row,
+		Resumed:     resumed,
+		Kill:        kill,
+		Fence:       p.row.PlacementFence(),
+		Dir:         p.logs.Root.Work(key),
+		StateDir:    p.logs.Root.Of(key),
+		PodStateDir: p.logs.Root.Of(key),
+		Network:     p.node.Network,
+		Lease:       lease,
 	}
 	c.agent = p.node.Begin(c.ctx, &c.running, p.logs.Writer(&p.row))
 	return c

@@ -105,7 +105,10 @@ func checkExecProbes(p *pod) {
 	ctx, cancel := context.WithCancel(p.limited())
 	defer cancel()
 	result := make(chan error, 1)
-	endless := workload.Probe{Command: p.shell(": >" + fileProbing + "; while [ -e " + fileProbing + " ]; do sleep 0.1; done"), Timeout: time.Hour}
+	endless := workload.Probe{
+		Command: p.shell(": >" + fileProbing + "; while [ -e " + fileProbing + " ]; do sleep 0.1; done"),
+		Timeout: time.Hour,
+	}
 	go func() { result <- c.probe(ctx, endless) }()
 	p.awaitFile(fileProbing, "a probe's command is run")
 	cancel()
@@ -191,7 +194,8 @@ func checkEndWhileDetached(p *pod) {
 	p.expectStarts(1)
 }
 
-// The node is closed as soon as it has been opened. A runner that lets select choose between the two channels soon takes Kill.
+// The node is closed as soon as it has been opened. A runner that lets select choose between the two channels soon
+// takes Kill.
 func checkDetachAgain(p *pod) {
 	p.startAndDetach()
 	for range 16 {
@@ -272,7 +276,8 @@ func checkRenewal(p *pod) {
 		c := p.start()
 		starts, first := p.starts(), p.lastPromise()
 		time.Sleep(time.Until(first) + quietTime)
-		lives := !p.isQuiet() && p.starts() == starts && p.lastPromise().After(first) // a runner may start it again after the kill
+		// A runner may start it again after the kill.
+		lives := !p.isQuiet() && p.starts() == starts && p.lastPromise().After(first)
 		c.stop(context.Canceled)
 		c.kill()
 		_ = c.wait() // checkAtMostOne judges it

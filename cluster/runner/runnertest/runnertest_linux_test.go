@@ -105,13 +105,17 @@ var brokenRunners = map[string]struct {
 	"Deadline":         {withRunning(func(r *runner.Running) { r.AtMostOne = false }), "killed at GoneBy"},
 }
 
-// Each broken runner is tested in a process of its own, which must fail. On a busy machine it may run out of patience before it
-// comes to its fault, or look quiet although it runs, so it is tried again with more.
+// Each broken runner is tested in a process of its own, which must fail. On a busy machine it may run out of patience
+// before it comes to its fault, or look quiet although it runs, so it is tried again with more.
 func TestEachRuleFindsItsFault(t *testing.T) {
 	if rule := os.Getenv("RUNNERTEST_RULE"); rule != "" {
 		patience, _ := time.ParseDuration(os.Getenv("RUNNERTEST_PATIENCE"))
 		runnertest.Run(t, runnertest.Config{
-			Run: brokenRunners[rule].run, Detaches: rule != "EndsWithNode", Watchdog: rule != "AtMostOneRefused", Execs: true, Patience: patience,
+			Run:      brokenRunners[rule].run,
+			Detaches: rule != "EndsWithNode",
+			Watchdog: rule != "AtMostOneRefused",
+			Execs:    true,
+			Patience: patience,
 		})
 		return
 	}
@@ -128,7 +132,8 @@ func TestEachRuleFindsItsFault(t *testing.T) {
 					return
 				}
 			}
-			t.Errorf("%s does not say %q:\n%s", rule, broken.says, bytes.ReplaceAll(out, []byte("FAIL"), []byte("fail")))
+			t.Errorf("%s does not say %q:\n%s",
+				rule, broken.says, bytes.ReplaceAll(out, []byte("FAIL"), []byte("fail")))
 		})
 	}
 }

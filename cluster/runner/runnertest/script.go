@@ -38,15 +38,16 @@ const (
 	sharedKey      = "runnertest.clusterparts.github.io/shared" // an annotation
 )
 
-// script has no dollar sign, which runners expand in different ways. A request to stop does not end it. It reads the order to exit
-// before the one to speak, since they are given in the other order.
+// script has no dollar sign, which runners expand in different ways. A request to stop does not end it. It reads the
+// order to exit before the one to speak, since they are given in the other order.
 var script = strings.Join([]string{
 	"trap ': >" + fileStopping + "' TERM",
 	"echo >>" + fileStarts,
 	"[ ! -e " + fileChild + " ] || while [ -e " + fileRun + " ]; do rm -f " + filePing + "; sleep 0.02; done &",
 	"echo " + standardOutput,
 	"echo " + standardError + " >&2",
-	"speak() { [ ! -e " + fileLastWords + " ] || [ -e " + fileSpoke + " ] || { echo " + lastWords + " && : >" + fileSpoke + "; }; }",
+	"speak() { [ ! -e " + fileLastWords + " ] || [ -e " + fileSpoke + " ] || { echo " + lastWords + " && : >" +
+		fileSpoke + "; }; }",
 	"while [ -e " + fileRun + " ]; do",
 	"[ ! -e " + fileSucceed + " ] || { speak; exit 0; }",
 	"[ ! -e " + fileFail + " ] || exit " + strconv.Itoa(failureCode),

@@ -10,17 +10,18 @@ import (
 )
 
 const (
-	staleTTL   = 30 * time.Second // TTL of stale answers, and how long they are served without a new attempt (RFC 8767, section 5)
-	failureTTL = time.Second      // minimum time to cache a failure (RFC 9520)
+	// TTL of stale answers, and how long they are served without a new attempt (RFC 8767, section 5).
+	staleTTL   = 30 * time.Second
+	failureTTL = time.Second // minimum time to cache a failure (RFC 9520)
 
 	entryOverhead = 144 // bytes per entry besides its message: the struct and its map slot
 	minShard      = 256 << 10
 	maxShards     = 64
 )
 
-// cache stores complete replies by question. Each shard has its own lock and share of the bytes, and evicts by SIEVE (Zhang
-// et al., NSDI 2024): a hand moves along a FIFO queue and removes the first entry that has had no hit since its last pass. A
-// hit moves nothing.
+// cache stores complete replies by question. Each shard has its own lock and share of the bytes, and evicts by SIEVE
+// (Zhang et al., NSDI 2024): a hand moves along a FIFO queue and removes the first entry that has had no hit since its
+// last pass. A hit moves nothing.
 //
 // Times are durations since the Forwarder started.
 type cache struct {
@@ -60,7 +61,12 @@ type cacheEntry struct {
 
 func newAnswerCache(size int, maxStale time.Duration, prefetch int) *cache {
 	n := 1 << max(bits.Len(uint(max(size, 0)/minShard))-1, 0)
-	c := &cache{seed: maphash.MakeSeed(), shards: make([]shard, min(n, maxShards)), maxStale: max(maxStale, 0), prefetch: prefetch}
+	c := &cache{
+		seed:     maphash.MakeSeed(),
+		shards:   make([]shard, min(n, maxShards)),
+		maxStale: max(maxStale, 0),
+		prefetch: prefetch,
+	}
 	for i := range c.shards {
 		c.shards[i].entries = map[uint64]*cacheEntry{}
 		c.shards[i].size = size / len(c.shards)
@@ -86,7 +92,8 @@ func (s *shard) findEntry(key []byte, hash uint64) *cacheEntry {
 	return e
 }
 
-// lookupAnswer appends the cached answer for key to dst. prefetch is true for the one caller that should refresh the entry.
+// lookupAnswer appends the cached answer for key to dst. prefetch is true for the one caller that should refresh the
+// entry.
 func (c *cache) lookupAnswer(dst, key []byte, now time.Duration) (reply []byte, found, prefetch bool) {
 	s, hash := c.shardFor(key)
 	s.mu.Lock()
@@ -103,7 +110,8 @@ func (c *cache) lookupAnswer(dst, key []byte, now time.Duration) (reply []byte, 
 	} else {
 		s.stale++
 	}
-	prefetch = c.prefetch > 0 && int(e.hits) >= c.prefetch && now >= e.prefetchAt && left > 0 && !e.prefetched && !e.failure
+	prefetch = c.prefetch > 0 && int(e.hits) >= c.prefetch && now >= e.prefetchAt && left > 0 && !e.prefetched &&
+		!e.failure
 	if prefetch {
 		e.prefetched = true
 	}
@@ -111,8 +119,8 @@ func (c *cache) lookupAnswer(dst, key []byte, now time.Duration) (reply []byte, 
 	return e.appendReply(dst, left), true, prefetch
 }
 
-// lookupStale appends the answer for key even if it has expired, for use when no upstream answers. lookupAnswer then also
-// returns it until staleUntil.
+// lookupStale appends the answer for key even if it has expired, for use when no upstream answers. lookupAnswer then
+// also returns it until staleUntil.
 func (c *cache) lookupStale(dst, key []byte, now, staleUntil time.Duration) ([]byte, bool) {
 	s, hash := c.shardFor(key)
 	s.mu.Lock()

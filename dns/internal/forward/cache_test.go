@@ -40,7 +40,8 @@ func TestCacheAgainstModel(t *testing.T) {
 		check := func(n int, reply []byte, left time.Duration) {
 			m := model[n]
 			_, _, ttls := cacheFixture(n, 0)
-			if at := int(ttls[0]); m == nil || !bytes.Equal(reply[:at], m.msg[:at]) || !bytes.Equal(reply[at+4:], m.msg[at+4:]) {
+			at := int(ttls[0])
+			if m == nil || !bytes.Equal(reply[:at], m.msg[:at]) || !bytes.Equal(reply[at+4:], m.msg[at+4:]) {
 				t.Fatalf("%d: %x is not what was kept: %+v", n, reply, m)
 			}
 			if ttl := time.Duration(binary.BigEndian.Uint32(reply[ttls[0]:])) * time.Second; ttl > left {
@@ -49,7 +50,8 @@ func TestCacheAgainstModel(t *testing.T) {
 		}
 		t.Repeat(map[string]func(*rapid.T){
 			"store": func(t *rapid.T) {
-				n, ttl := rapid.IntRange(0, 40).Draw(t, "n"), time.Duration(rapid.IntRange(0, 100).Draw(t, "life"))*time.Second
+				n := rapid.IntRange(0, 40).Draw(t, "n")
+				ttl := time.Duration(rapid.IntRange(0, 100).Draw(t, "life")) * time.Second
 				key, msg, ttls := cacheFixture(n, rapid.IntRange(4, 1000).Draw(t, "size"))
 				binary.BigEndian.PutUint32(msg[len(msg)-4:], rapid.Uint32().Draw(t, "content"))
 				c.storeAnswer(key, msg, ttls, ttl, now)
@@ -97,7 +99,8 @@ func TestCacheAgainstModel(t *testing.T) {
 					s.Answers--
 				}
 				if s.Answers != 0 || used != s.Bytes || used > size {
-					t.Fatalf("%d bytes in the queue, %d counted, %d allowed; %d entries too many", used, s.Bytes, size, s.Answers)
+					t.Fatalf("%d bytes in the queue, %d counted, %d allowed; %d entries too many",
+						used, s.Bytes, size, s.Answers)
 				}
 			},
 		})

@@ -68,13 +68,20 @@ func erratic(rng *rand.Rand, q query) {
 	}
 }
 
-// Whatever upstreams and the network do, each query gets one correct answer or a failure in time, and no flight is left.
+// Whatever upstreams and the network do, each query gets one correct answer or a failure in time, and no flight is
+// left.
 func TestErraticUpstreams(t *testing.T) {
 	for round := range scale.Seeds(t, 20) {
 		rng := rand.New(&lockedSource{source: rand.NewPCG(round, 0)})
 		do := slices.Repeat([]func(query){func(q query) { erratic(rng, q) }}, int(1+round%3))
 		runTestbed(t, Config{RandomCase: round%2 == 0, MaxInFlight: 50, CacheBytes: 10_000}, do, func(w *testbed) {
-			w.net.SetLinks(memnet.Link{Latency: time.Millisecond, Jitter: 20 * time.Millisecond, Loss: 0.05, Duplicate: 0.05, Reorder: 0.1})
+			w.net.SetLinks(memnet.Link{
+				Latency:   time.Millisecond,
+				Jitter:    20 * time.Millisecond,
+				Loss:      0.05,
+				Duplicate: 0.05,
+				Reorder:   0.1,
+			})
 			type asked struct {
 				name string
 				*result

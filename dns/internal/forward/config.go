@@ -25,15 +25,17 @@ type Config struct {
 	Network    clusterparts.Network // nil: the operating system's
 	Sockets    int                  // UDP sockets per upstream, each with its own port and goroutine; 0: 4; at most 64
 
-	Timeout     time.Duration // limit for one query; 0: 10 s (RFC 8767); 10 ms to 1 min
-	MaxInFlight int           // limit for waiting callers and for flights, beyond which queries fail; 0: 4096; at most 32768
-	RandomCase  bool          // 0x20 encoding; if a reply changes the case, the query is repeated over TCP
+	Timeout time.Duration // limit for one query; 0: 10 s (RFC 8767); 10 ms to 1 min
+	// Limit for waiting callers and for flights, beyond which queries fail; 0: 4096; at most 32768.
+	MaxInFlight int
+	RandomCase  bool // 0x20 encoding; if a reply changes the case, the query is repeated over TCP
 
 	CacheBytes     int           // 0: 32 MiB; negative: no caching
 	MinTTL, MaxTTL time.Duration // bounds for the time in the cache; 0: no lower bound, and 1 h
 	MaxNegativeTTL time.Duration // upper bound for negative answers; 0: 5 min, or MaxTTL if that is less
 	MaxStale       time.Duration // how long an expired answer is served if no upstream answers; 0: 1 h; negative: never
-	Prefetch       int           // hits after which an answer is refreshed in the last tenth of its TTL; 0: 3; negative: never
+	// Hits after which an answer is refreshed in the last tenth of its TTL; 0: 3; negative: never.
+	Prefetch int
 }
 
 // defaultAndValidate checks every field and fills in the defaults.

@@ -23,8 +23,8 @@ func (fl *flight) omitsEDNS(u *upstream, now time.Duration) bool {
 	return fl.unansweredTries(u)%2 == 1 // silence may be due to EDNS or not, so tries alternate
 }
 
-// mayHaveRejectedEDNS reports whether the error reply r is worth a try without EDNS (RFC 6891, section 7). An OPT record in
-// it proves nothing by itself, because some servers send the query back with an error code.
+// mayHaveRejectedEDNS reports whether the error reply r is worth a try without EDNS (RFC 6891, section 7). An OPT
+// record in it proves nothing by itself, because some servers send the query back with an error code.
 func (x *exchange) mayHaveRejectedEDNS(r *reply) bool {
 	return !x.noEDNS && isEDNSRejection(r.rcode) && (r.rcode == rcodeFormErr || !r.hasOPT || x.to.ednsWorksUntil == 0)
 }

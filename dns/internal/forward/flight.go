@@ -13,8 +13,9 @@ const (
 	udpTries   = 3                       // unanswered tries at one upstream after which TCP is tried once
 )
 
-// flight is the resolution of one question, shared by all callers that ask it. It lingers after its end while replies are
-// outstanding, because a late reply is worth caching and shows how slow its upstream is. The Forwarder's lock guards it.
+// flight is the resolution of one question, shared by all callers that ask it. It lingers after its end while replies
+// are outstanding, because a late reply is worth caching and shows how slow its upstream is. The Forwarder's lock
+// guards it.
 type flight struct {
 	key            []byte
 	start          time.Duration
@@ -47,8 +48,8 @@ type effects struct {
 	reply   []byte
 }
 
-// startFlight queries the best upstream. An upstream that is due for a probe is queried in parallel, so that no caller waits
-// for one that may be dead.
+// startFlight queries the best upstream. An upstream that is due for a probe is queried in parallel, so that no caller
+// waits for one that may be dead.
 func (f *Forwarder) startFlight(key []byte, now time.Duration) *flight {
 	fl := &flight{key: slices.Clone(key), start: now, index: -1, useTCP: f.cfg.TLS != nil}
 	f.flights[string(key)] = fl
@@ -181,8 +182,8 @@ func (f *Forwarder) acceptAnswer(fl *flight, r *reply, now time.Duration) effect
 	return f.finishFlight(fl, flightAnswered, r.msg)
 }
 
-// failOver continues after a failed exchange: it tries a new upstream, waits for outstanding replies, or gives up. If no
-// upstream was reached at all, the scheduled retry stays, because an upstream that is restarting will be back soon.
+// failOver continues after a failed exchange: it tries a new upstream, waits for outstanding replies, or gives up. If
+// no upstream was reached at all, the scheduled retry stays, because an upstream that is restarting will be back soon.
 func (f *Forwarder) failOver(fl *flight, now time.Duration) effects {
 	if fl.state != flightOpen {
 		f.lingerOrRelease(fl)
@@ -197,7 +198,8 @@ func (f *Forwarder) failOver(fl *flight, now time.Duration) effects {
 	return f.finishStaleOrFail(fl, now, fl.rcode != 0 || fl.truncatedReply != nil)
 }
 
-// finishStaleOrFail finishes fl with a stale answer. If there is none and must is set, it uses the truncated reply or an error.
+// finishStaleOrFail finishes fl with a stale answer. If there is none and must is set, it uses the truncated reply or
+// an error.
 func (f *Forwarder) finishStaleOrFail(fl *flight, now time.Duration, must bool) effects {
 	reply, ok := f.cache.lookupStale(nil, fl.key, now, now+staleTTL)
 	if !ok && !must {
@@ -256,7 +258,8 @@ func (f *Forwarder) advanceDueFlight(fl *flight, now time.Duration) effects {
 		// Waiting longer is pointless if every try has failed, and not worth it if a part of the answer is at hand.
 		// Nor may names that get no answer take all the room.
 		crowded := f.waiting > f.cfg.MaxInFlight/2
-		if e := f.finishStaleOrFail(fl, now, fl.outstanding == 0 || fl.truncatedReply != nil || crowded); fl.state != flightOpen {
+		e := f.finishStaleOrFail(fl, now, fl.outstanding == 0 || fl.truncatedReply != nil || crowded)
+		if fl.state != flightOpen {
 			return e
 		}
 	}

@@ -71,11 +71,11 @@ func (f *Forwarder) Lookup(dst []byte, q Question) ([]byte, bool) {
 var replyBuffers = sync.Pool{New: func() any { b := make([]byte, 0, 2048); return &b }}
 
 // Resolve calls done exactly once with the answer to q, and never blocks. done is called before Resolve returns if the
-// answer is cached or too many queries are in flight. Otherwise it is called from a goroutine of the Forwarder, which it
-// must not block. done may call Resolve.
+// answer is cached or too many queries are in flight. Otherwise it is called from a goroutine of the Forwarder, which
+// it must not block. done may call Resolve.
 //
-// The reply is a complete message with RD set, the question in lower case, and no OPT record; the caller must set its ID.
-// done may modify it and append to it until it returns. It may be longer than the client accepts: see [Truncate].
+// The reply is a complete message with RD set, the question in lower case, and no OPT record; the caller must set its
+// ID. done may modify it and append to it until it returns. It may be longer than the client accepts: see [Truncate].
 func (f *Forwarder) Resolve(q Question, done func(reply []byte)) {
 	buf := replyBuffers.Get().(*[]byte)
 	reply, ok := f.Lookup((*buf)[:0], q)
@@ -161,8 +161,8 @@ func (f *Forwarder) sendExchange(x *exchange) {
 	}
 }
 
-// receiveReply handles a message that arrived on uc. A message that matches no pending query is ignored, because the genuine
-// reply may still arrive (RFC 5452, section 9.1).
+// receiveReply handles a message that arrived on uc. A message that matches no pending query is ignored, because the
+// genuine reply may still arrive (RFC 5452, section 9.1).
 func (f *Forwarder) receiveReply(uc *upstreamConn, msg []byte, r *reply) {
 	wellFormed := r.parse(msg)
 	f.mu.Lock()
@@ -218,8 +218,8 @@ func sleepUnlessDone(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// Close answers all waiting callers with SERVFAIL. No goroutine or socket is left when it returns. Cached answers are still
-// served afterwards. Close must not be called from a callback of Resolve.
+// Close answers all waiting callers with SERVFAIL. No goroutine or socket is left when it returns. Cached answers are
+// still served afterwards. Close must not be called from a callback of Resolve.
 func (f *Forwarder) Close() error {
 	f.mu.Lock()
 	f.closed = true

@@ -66,7 +66,8 @@ func TestSameQuestion(t *testing.T) {
 		for _, q := range w.ups[0].queries() {
 			flags[[2]bool{q.IsEdns0().Do(), q.CheckingDisabled}]++
 		}
-		if want := fmt.Sprint(map[[2]bool]int{{}: 1, {true, false}: 1, {false, true}: 1, {true, true}: 1}); fmt.Sprint(flags) != want {
+		want := fmt.Sprint(map[[2]bool]int{{}: 1, {true, false}: 1, {false, true}: 1, {true, true}: 1})
+		if fmt.Sprint(flags) != want {
 			w.Errorf("upstream got %v by DO and CD, want %v", flags, want)
 		}
 		if s := w.f.Stats(); s.Asked != 4 || s.Joined != 16 || s.InFlight != 0 {
@@ -133,7 +134,8 @@ func TestForgeries(t *testing.T) {
 			}
 			defer forger.Close()
 			w.ups[0].set(func(q query) {
-				forger.WriteTo(pack(replyTo(q.Msg, mdns.RcodeSuccess, q.name()+bad)), net.UDPAddrFromAddrPort(netip.MustParseAddrPort(q.from)))
+				forger.WriteTo(pack(replyTo(q.Msg, mdns.RcodeSuccess, q.name()+bad)),
+					net.UDPAddrFromAddrPort(netip.MustParseAddrPort(q.from)))
 			})
 			w.want(w.resolve("www.example.org.", mdns.TypeA), mdns.RcodeServerFailure)
 		})
@@ -246,7 +248,8 @@ func TestDeadUpstream(t *testing.T) {
 	runTestbed(t, Config{}, []func(query){answerWithAddr, answerWithAddr}, func(w *testbed) {
 		ask := func(times int) (slow int) {
 			for i := range times {
-				if r := w.resolve(fmt.Sprintf("%d.%d.example.org.", time.Now().UnixNano(), i), mdns.TypeA); r.took > 5*time.Millisecond {
+				r := w.resolve(fmt.Sprintf("%d.%d.example.org.", time.Now().UnixNano(), i), mdns.TypeA)
+				if r.took > 5*time.Millisecond {
 					slow++
 				}
 				time.Sleep(100 * time.Millisecond)
@@ -322,7 +325,9 @@ func TestTimeout(t *testing.T) {
 
 // After an error reply the next upstream is tried.
 func TestRefusals(t *testing.T) {
-	for _, rcode := range []int{mdns.RcodeServerFailure, mdns.RcodeRefused, mdns.RcodeNotImplemented, mdns.RcodeBadVers} {
+	for _, rcode := range []int{
+		mdns.RcodeServerFailure, mdns.RcodeRefused, mdns.RcodeNotImplemented, mdns.RcodeBadVers,
+	} {
 		runTestbed(t, Config{}, []func(query){func(q query) { q.fail(rcode) }, answerWithAddr}, func(w *testbed) {
 			w.want(w.resolve("www.example.org.", mdns.TypeA), mdns.RcodeSuccess, addr)
 
@@ -378,7 +383,9 @@ func TestUpstreamWithoutEDNS(t *testing.T) {
 func TestOptions(t *testing.T) {
 	runTestbed(t, Config{}, []func(query){func(q query) {
 		m := replyTo(q.Msg, mdns.RcodeSuccess, q.name()+" 60 IN A "+addr)
-		m.IsEdns0().Option = []mdns.EDNS0{&mdns.EDNS0_SUBNET{Code: mdns.EDNS0SUBNET, Family: 1, SourceNetmask: 24, Address: net.IP{10, 1, 2, 0}}}
+		m.IsEdns0().Option = []mdns.EDNS0{
+			&mdns.EDNS0_SUBNET{Code: mdns.EDNS0SUBNET, Family: 1, SourceNetmask: 24, Address: net.IP{10, 1, 2, 0}},
+		}
 		glue, _ := mdns.NewRR("ns.example.org. 60 IN A 192.0.2.9")
 		switch {
 		case strings.HasPrefix(q.name(), "before"):
@@ -519,14 +526,15 @@ func TestLoopback(t *testing.T) {
 // Without a stale answer, a slow upstream is waited for. Clients that ask again meanwhile are no loop.
 func TestSlowUpstream(t *testing.T) {
 	for _, delay := range []time.Duration{2500 * time.Millisecond, 8 * time.Second} {
-		runTestbed(t, Config{}, []func(query){func(q query) { time.AfterFunc(delay, func() { answerWithAddr(q) }) }}, func(w *testbed) {
-			first := w.ask(question("www.example.org.", mdns.TypeA))
-			w.want(w.resolve("www.example.org.", mdns.TypeA), mdns.RcodeSuccess, addr)
-			w.want(first, mdns.RcodeSuccess, addr)
-			time.Sleep(2 * time.Second)
-			if s := w.f.Stats(); s.Upstreams[0].Loop || s.Upstreams[0].NoEDNS || s.Answers != 1 {
-				w.Errorf("%+v", s)
-			}
-		})
+		runTestbed(t, Config{}, []func(query){func(q query) { time.AfterFunc(delay, func() { answerWithAddr(q) }) }},
+			func(w *testbed) {
+				first := w.ask(question("www.example.org.", mdns.TypeA))
+				w.want(w.resolve("www.example.org.", mdns.TypeA), mdns.RcodeSuccess, addr)
+				w.want(first, mdns.RcodeSuccess, addr)
+				time.Sleep(2 * time.Second)
+				if s := w.f.Stats(); s.Upstreams[0].Loop || s.Upstreams[0].NoEDNS || s.Answers != 1 {
+					w.Errorf("%+v", s)
+				}
+			})
 	}
 }

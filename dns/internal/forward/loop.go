@@ -11,8 +11,8 @@ import (
 // loopMemory is how long the result of a probe for a loop holds.
 const loopMemory = 10 * time.Second
 
-// loopProbe is a query for a random name below that of a suspect flight, so that it takes the same route. No client knows
-// the name, so if it arrives as a query, the upstream leads back here.
+// loopProbe is a query for a random name below that of a suspect flight, so that it takes the same route. No client
+// knows the name, so if it arrives as a query, the upstream leads back here.
 type loopProbe struct {
 	suspect *flight
 	to      *upstream
@@ -66,7 +66,8 @@ func (f *Forwarder) breakLoop(p loopProbe) {
 	f.mu.Unlock()
 	if !known {
 		name, _, _ := mdns.UnpackDomainName(fl.key, 0)
-		f.cfg.Logger.Error("dns: forwarding loop: the upstream sends queries back to this server", "upstream", p.to.addr, "name", name)
+		f.cfg.Logger.Error("dns: forwarding loop: the upstream sends queries back to this server",
+			"upstream", p.to.addr, "name", name)
 	}
 	f.runEffects(e)
 }

@@ -61,8 +61,8 @@ func buildFailure(key []byte, rcode byte) []byte {
 	return appendHeader(nil, key, 0x81, 0x80|rcode) // QR and RD; RA
 }
 
-// buildUpstreamQuery builds the message for an upstream. Its OPT record has only the payload size and DO; clients' options are never
-// forwarded. AD asks the upstream to report whether it validated the answer (RFC 6840, section 5.7).
+// buildUpstreamQuery builds the message for an upstream. Its OPT record has only the payload size and DO; clients'
+// options are never forwarded. AD asks the upstream to report whether it validated the answer (RFC 6840, section 5.7).
 func buildUpstreamQuery(key []byte, noEDNS, randomCase bool) []byte {
 	msg := appendHeader(make([]byte, 0, headerLen+len(key)+10), key, 0x01, 0x20) // RD; AD
 	if randomCase {
@@ -209,8 +209,8 @@ func (r *reply) noteRecord(section int, rec record) {
 
 func (r *reply) isPositive() bool { return r.rcode == rcodeSuccess && r.answered }
 
-// cacheTTL returns the reply's TTL in seconds. ok is false for a negative answer without an SOA record, which must not be
-// cached (RFC 2308, section 5).
+// cacheTTL returns the reply's TTL in seconds. ok is false for a negative answer without an SOA record, which must not
+// be cached (RFC 2308, section 5).
 func (r *reply) cacheTTL() (seconds uint32, ok bool) {
 	if r.isPositive() {
 		return r.ttl, true
@@ -267,8 +267,8 @@ func scanRR(msg []byte, off int) (record, bool) {
 	return record{binary.BigEndian.Uint16(msg[off:]), off + 4, end}, end <= len(msg)
 }
 
-// skipName returns the end of the name at off. The target of a compression pointer must end before the name begins. That
-// rules out loops, and keeps the name valid if the message is cut after it.
+// skipName returns the end of the name at off. The target of a compression pointer must end before the name begins.
+// That rules out loops, and keeps the name valid if the message is cut after it.
 func skipName(msg []byte, off int) (end int, ok bool) {
 	start, limit := off, len(msg)
 	for length := 0; off < limit && length < maxName; {

@@ -13,14 +13,21 @@ func seeds() [][]byte {
 	q := new(mdns.Msg).SetQuestion("www.example.org.", mdns.TypeA)
 	q.SetEdns0(udpSize, true)
 	q.Id = 7
-	full := replyTo(q, mdns.RcodeSuccess, "www.example.org. 60 IN CNAME a.example.org.", "a.example.org. 50 IN A 192.0.2.1", soa+"30")
+	full := replyTo(q, mdns.RcodeSuccess, "www.example.org. 60 IN CNAME a.example.org.",
+		"a.example.org. 50 IN A 192.0.2.1", soa+"30")
 	full.Extra = append(full.Extra, full.Answer[1])
 	cut := replyTo(q, mdns.RcodeSuccess)
 	cut.Truncated = true
 	other := replyTo(q, mdns.RcodeSuccess, "ww2.example.org. 60 IN A 192.0.2.2")
 	other.Question = []mdns.Question{{Name: "ww2.example.org.", Qtype: 1, Qclass: 1}}
 	return [][]byte{
-		pack(full), pack(cut), pack(other), pack(replyTo(q, mdns.RcodeNameError, soa+"30")), pack(replyTo(q, mdns.RcodeBadVers)), pack(q), {},
+		pack(full),
+		pack(cut),
+		pack(other),
+		pack(replyTo(q, mdns.RcodeNameError, soa+"30")),
+		pack(replyTo(q, mdns.RcodeBadVers)),
+		pack(q),
+		{},
 	}
 }
 
@@ -51,7 +58,9 @@ func FuzzParse(f *testing.F) {
 				break
 			}
 		}
-		if a, b := fmt.Sprint(want.Question, want.Answer, want.Ns, want.Extra), fmt.Sprint(got.Question, got.Answer, got.Ns, got.Extra); a != b {
+		a := fmt.Sprint(want.Question, want.Answer, want.Ns, want.Extra)
+		b := fmt.Sprint(got.Question, got.Answer, got.Ns, got.Extra)
+		if a != b {
 			t.Fatalf("%s\nbecame\n%s", a, b)
 		}
 		if n := len(got.Answer) + len(got.Ns) + len(got.Extra); len(r.ttls) != n {
@@ -93,8 +102,8 @@ func TestTruncate(t *testing.T) {
 	}
 }
 
-// mayContainNames reports whether rr's RDATA may contain names. Their compression pointers may refer to the removed part of
-// the message, which is left to clients to detect.
+// mayContainNames reports whether rr's RDATA may contain names. Their compression pointers may refer to the removed
+// part of the message, which is left to clients to detect.
 func mayContainNames(rr mdns.RR) bool {
 	switch rr.(type) {
 	case *mdns.A, *mdns.AAAA, *mdns.TXT, *mdns.OPT, *mdns.RFC3597:
@@ -103,8 +112,8 @@ func mayContainNames(rr mdns.RR) bool {
 	return true
 }
 
-// FuzzReplies delivers two arbitrary messages for one query. No answer to another question is returned or cached, and done
-// is called at most once.
+// FuzzReplies delivers two arbitrary messages for one query. No answer to another question is returned or cached, and
+// done is called at most once.
 func FuzzReplies(f *testing.F) {
 	for _, a := range seeds() {
 		for _, b := range seeds() {

@@ -39,7 +39,8 @@ func (r *resolvConf) readUpstreams() ([]netip.AddrPort, error) {
 	}
 	addrs, skipped := appendNameServers(slices.Clone(r.cfg.Upstreams), text, port)
 	if len(addrs) == 0 {
-		return nil, resolvConfError(strings.Join(append([]string{path + " has no usable nameserver line"}, skipped[:min(len(skipped), 3)]...), "; "))
+		return nil, resolvConfError(strings.Join(append([]string{path + " has no usable nameserver line"},
+			skipped[:min(len(skipped), 3)]...), "; "))
 	}
 	if text != r.text {
 		for _, why := range skipped {
@@ -55,7 +56,8 @@ func resolvConfError(reason string) error {
 }
 
 func readResolvConf(path string) (string, error) {
-	if info, err := os.Stat(path); err == nil && (!info.Mode().IsRegular() || info.Size() > maxResolvConf) { // a pipe would block Close
+	if info, err := os.Stat(path); err == nil && (!info.Mode().IsRegular() || info.Size() > maxResolvConf) {
+		// A pipe would block Close.
 		return "", fmt.Errorf("%s is not a regular file of up to %d bytes", path, maxResolvConf)
 	}
 	data, err := os.ReadFile(path)
@@ -72,8 +74,8 @@ func readResolvConf(path string) (string, error) {
 // stubKeywords begin the lines of resolv.conf that concern only a stub resolver.
 var stubKeywords = []string{"search", "domain", "options", "sortlist", "lookup", "family"}
 
-// appendNameServers appends the servers in text that addrs lacks, and says which lines it cannot use. The host works with the
-// file as it is, so one bad line does not discredit the others.
+// appendNameServers appends the servers in text that addrs lacks, and says which lines it cannot use. The host works
+// with the file as it is, so one bad line does not discredit the others.
 func appendNameServers(addrs []netip.AddrPort, text string, port uint16) (all []netip.AddrPort, skipped []string) {
 	for i, line := range strings.Split(text, "\n") {
 		if comment := strings.IndexAny(line, "#;"); comment >= 0 {
@@ -84,7 +86,8 @@ func appendNameServers(addrs []netip.AddrPort, text string, port uint16) (all []
 			continue
 		}
 		if words[0] != "nameserver" || len(words) == 1 {
-			skipped = append(skipped, fmt.Sprintf("line %d: %.60q is not of the form \"nameserver ADDRESS\"", i+1, line))
+			skipped = append(skipped, fmt.Sprintf("line %d: %.60q is not of the form \"nameserver ADDRESS\"",
+				i+1, line))
 			continue
 		}
 		switch addr, ok := parseNameServer(words[1], port); {

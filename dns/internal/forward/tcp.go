@@ -8,11 +8,12 @@ import (
 	"time"
 )
 
-// tcpIdleTimeout ends a connection after this long without a query, without a reply to one, or without being established.
+// tcpIdleTimeout ends a connection after this long without a query, without a reply to one, or without being
+// established.
 const tcpIdleTimeout = 5 * time.Second
 
-// tcpClient manages one TCP connection to an upstream, for TLS and for answers that are too long for UDP. It connects on
-// demand, pipelines queries (RFC 7766, section 6.2.1), and has a writer and a reader goroutine.
+// tcpClient manages one TCP connection to an upstream, for TLS and for answers that are too long for UDP. It connects
+// on demand, pipelines queries (RFC 7766, section 6.2.1), and has a writer and a reader goroutine.
 type tcpClient struct {
 	f     *Forwarder
 	up    *upstream

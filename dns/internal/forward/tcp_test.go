@@ -152,7 +152,8 @@ func TestWithoutTCP(t *testing.T) {
 				m.Authoritative, m.Truncated = true, true
 				q.send(pack(m))
 			}}, func(w *testbed) {
-				for i, want := range []time.Duration{c.took, 0} { // the truncated reply is cached briefly, like a failure
+				for i, want := range []time.Duration{c.took, 0} {
+					// The truncated reply is cached briefly, like a failure.
 					r := w.resolve("Many.example.org.", mdns.TypeA)
 					w.want(r, mdns.RcodeSuccess, "192.0.2.1")
 					if !r.Truncated || r.Authoritative || r.took > want {

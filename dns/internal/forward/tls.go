@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// handshakeBackoff is the pause after a failed handshake. Without it, a wrong certificate would cost one for each query.
+// handshakeBackoff is the pause after a failed handshake. Without it, a wrong certificate would cost one for each
+// query.
 const handshakeBackoff = time.Second
 
 // tlsClient connects to one upstream for DNS over TLS (RFC 7858). Only the TCP writer uses it.
@@ -58,7 +59,8 @@ func (c *tlsClient) noteHandshake(err error) {
 	c.up.tlsFailed = err != nil
 }
 
-// abruptTLSConn closes without a close_notify, which can block for seconds. Messages have a length, so none is cut unnoticed.
+// abruptTLSConn closes without a close_notify, which can block for seconds. Messages have a length, so none is cut
+// unnoticed.
 type abruptTLSConn struct{ *tls.Conn }
 
 func (c abruptTLSConn) Close() error { return c.NetConn().Close() }

@@ -37,37 +37,41 @@ func TestCacheTTL(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			c.cfg.Prefetch = -1
-			runTestbed(t, c.cfg, []func(query){func(q query) { q.send(pack(replyTo(q.Msg, c.rcode, c.rrs...))) }}, func(w *testbed) {
-				asked := func() int {
-					r := w.resolve("www.example.org.", mdns.TypeA)
-					for _, rr := range append(r.Answer, r.Ns...) {
-						if ttl := time.Duration(rr.Header().Ttl) * time.Second; c.want > 0 && ttl > c.want {
-							w.Errorf("TTL %v, want at most %v", ttl, c.want)
+			runTestbed(t, c.cfg, []func(query){func(q query) { q.send(pack(replyTo(q.Msg, c.rcode, c.rrs...))) }},
+				func(w *testbed) {
+					asked := func() int {
+						r := w.resolve("www.example.org.", mdns.TypeA)
+						for _, rr := range append(r.Answer, r.Ns...) {
+							if ttl := time.Duration(rr.Header().Ttl) * time.Second; c.want > 0 && ttl > c.want {
+								w.Errorf("TTL %v, want at most %v", ttl, c.want)
+							}
 						}
+						return len(w.ups[0].queries())
 					}
-					return len(w.ups[0].queries())
-				}
-				if n := asked(); n != 1 {
-					w.Fatalf("asked %d times", n)
-				}
-				if c.want > 0 {
-					time.Sleep(c.want - 10*time.Millisecond)
-					if asked() != 0 {
-						w.Error("asked again too soon")
+					if n := asked(); n != 1 {
+						w.Fatalf("asked %d times", n)
 					}
-					time.Sleep(10 * time.Millisecond)
-				}
-				if asked() != 1 {
-					w.Error("not asked again")
-				}
-			})
+					if c.want > 0 {
+						time.Sleep(c.want - 10*time.Millisecond)
+						if asked() != 0 {
+							w.Error("asked again too soon")
+						}
+						time.Sleep(10 * time.Millisecond)
+					}
+					if asked() != 1 {
+						w.Error("not asked again")
+					}
+				})
 		})
 	}
 }
 
 // An expired answer is served for a limited time if no upstream answers.
 func TestStale(t *testing.T) {
-	for name, fail := range map[string]func(query){"silence": silent, "refusal": func(q query) { q.fail(mdns.RcodeServerFailure) }} {
+	for name, fail := range map[string]func(query){
+		"silence": silent,
+		"refusal": func(q query) { q.fail(mdns.RcodeServerFailure) },
+	} {
 		t.Run(name, func(t *testing.T) {
 			runTestbed(t, Config{}, []func(query){answerWithAddr, answerWithAddr}, func(w *testbed) {
 				ask := func(soonest, latest time.Duration, rcode int, rrs ...string) {

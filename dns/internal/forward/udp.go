@@ -88,8 +88,8 @@ func (s *udpSlot) readUDPReplies(uc *upstreamConn, buf []byte) (wait time.Durati
 	}
 }
 
-// sendPacket reports whether a packet was sent. A connected socket keeps its source address, so it is closed, and thereby
-// replaced, if the host may have lost that address.
+// sendPacket reports whether a packet was sent. A connected socket keeps its source address, so it is closed, and
+// thereby replaced, if the host may have lost that address.
 func (uc *upstreamConn) sendPacket(b []byte) bool {
 	err := uc.writePacket(b)
 	if errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EADDRNOTAVAIL) {

@@ -30,7 +30,8 @@ func TestOversizedUDPReply(t *testing.T) {
 					q.send(b[:min(len(b), arrives)])
 				}
 			}}, func(w *testbed) {
-				if r := w.resolve("long.test.", mdns.TypeA); len(r.Answer) != 400 || r.Truncated || arrives > 0 && r.took >= retryDelay {
+				r := w.resolve("long.test.", mdns.TypeA)
+				if len(r.Answer) != 400 || r.Truncated || arrives > 0 && r.took >= retryDelay {
 					w.Errorf("%d addresses after %v", len(r.Answer), r.took)
 				}
 			})
@@ -58,7 +59,11 @@ func (unroutableConn) Write([]byte) (int, error) { return 0, syscall.ENETUNREACH
 
 func TestSourceAddressChanges(t *testing.T) {
 	runTestbed(t, Config{}, []func(query){answerWithAddr}, func(w *testbed) {
-		f, err := New(Config{Upstreams: []netip.AddrPort{w.ups[0].addr}, Sockets: 1, Network: &renumberedNetwork{Network: w.net.Host("client")}})
+		f, err := New(Config{
+			Upstreams: []netip.AddrPort{w.ups[0].addr},
+			Sockets:   1,
+			Network:   &renumberedNetwork{Network: w.net.Host("client")},
+		})
 		if err != nil {
 			w.Fatal(err)
 		}

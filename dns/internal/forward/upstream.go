@@ -22,10 +22,11 @@ const (
 
 // upstream is a resolver with its latency and health. The Forwarder's lock guards its mutable fields.
 type upstream struct {
-	addr     netip.AddrPort
-	sockets  []*udpSlot
-	tcp      *tcpClient
-	spareTCP *tcpClient      // for names that UDP left unanswered, which would block tcp at a server that replies in order
+	addr    netip.AddrPort
+	sockets []*udpSlot
+	tcp     *tcpClient
+	// For names that UDP left unanswered, which would block tcp at a server that replies in order.
+	spareTCP *tcpClient
 	ctx      context.Context // ends when it is removed, or with Close
 	stop     context.CancelFunc
 
@@ -110,8 +111,8 @@ func (u *upstream) noteAnswer(now time.Duration) {
 	u.unanswered, u.nextProbe = false, now+remeasureInterval
 }
 
-// observeRTT updates the latency estimates. p95 rises by a large step after a slower reply and falls by a small step after a
-// faster one; the steps balance when one reply in twenty is slower.
+// observeRTT updates the latency estimates. p95 rises by a large step after a slower reply and falls by a small step
+// after a faster one; the steps balance when one reply in twenty is slower.
 func (u *upstream) observeRTT(took time.Duration) {
 	took = max(took, 1)
 	switch {

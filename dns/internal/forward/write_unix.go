@@ -4,8 +4,8 @@ package forward
 
 import "syscall"
 
-// writePacket sends one packet or fails. Unlike the connection's Write, it never waits for space in the socket buffer, which
-// a neighbor that does not answer ARP can fill for seconds.
+// writePacket sends one packet or fails. Unlike the connection's Write, it never waits for space in the socket buffer,
+// which a neighbor that does not answer ARP can fill for seconds.
 func (uc *upstreamConn) writePacket(b []byte) error {
 	if uc.raw == nil {
 		_, err := uc.conn.Write(b)

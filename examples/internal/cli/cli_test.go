@@ -57,8 +57,10 @@ func TestCommandLines(t *testing.T) {
 	} {
 		var stdout, stderr strings.Builder
 		status := echoTool.Run(t.Context(), strings.Fields(c.args), nil, &stdout, &stderr)
-		if strings.Count(stdout.String(), c.stdout) != 1 || strings.Count(stderr.String(), c.stderr) != 1 || (status == 0) != (c.stderr == "") {
-			t.Errorf("%s: status %d, stdout %q, stderr %q; want %q and %q, once", c.args, status, &stdout, &stderr, c.stdout, c.stderr)
+		if strings.Count(stdout.String(), c.stdout) != 1 || strings.Count(stderr.String(), c.stderr) != 1 ||
+			(status == 0) != (c.stderr == "") {
+			t.Errorf("%s: status %d, stdout %q, stderr %q; want %q and %q, once",
+				c.args, status, &stdout, &stderr, c.stdout, c.stderr)
 		}
 	}
 }
@@ -69,8 +71,16 @@ func TestCompletionInBash(t *testing.T) {
 	}
 	var script strings.Builder
 	echoTool.Run(t.Context(), []string{"completion", "bash"}, nil, &script, io.Discard)
-	for typed, want := range map[string]string{"l": "lease lock", "lease g": "grant", "lease grant g": "", "lock x -w": "-wait", "-w": "", "completion f": "fish"} {
-		ask := fmt.Sprintf(`COMP_WORDS=(echo %s) COMP_CWORD=%d; _echo_complete; printf %%s "${COMPREPLY[*]}"`, typed, len(strings.Fields(typed)))
+	for typed, want := range map[string]string{
+		"l":             "lease lock",
+		"lease g":       "grant",
+		"lease grant g": "",
+		"lock x -w":     "-wait",
+		"-w":            "",
+		"completion f":  "fish",
+	} {
+		ask := fmt.Sprintf(`COMP_WORDS=(echo %s) COMP_CWORD=%d; _echo_complete; printf %%s "${COMPREPLY[*]}"`,
+			typed, len(strings.Fields(typed)))
 		got, err := exec.CommandContext(t.Context(), "bash", "-c", script.String()+ask).Output()
 		if err != nil || string(got) != want {
 			t.Errorf("%q completes to %q (%v), want %q", typed, got, err, want)

@@ -14,8 +14,8 @@ var builtinCommands = []string{"help", "version", "completion"}
 // usageFlag matches a flag in the output of flag.PrintDefaults.
 var usageFlag = regexp.MustCompile(`(?m)^  (-[\w.-]+)`)
 
-// completionScript is the frame of a script, with the tool's name and the branches, and the form of one branch, with the
-// typed words and those that may follow.
+// completionScript is the frame of a script, with the tool's name and the branches, and the form of one branch, with
+// the typed words and those that may follow.
 type completionScript struct{ frame, branch string }
 
 var bashCompletion = completionScript{

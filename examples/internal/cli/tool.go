@@ -92,7 +92,12 @@ func (t Tool) printVersion(args []string, w io.Writer) error {
 		version = info.Main.Version
 	}
 	if asJSON {
-		return json.NewEncoder(w).Encode(map[string]string{"name": t.Name, "version": version, "go": runtime.Version(), "platform": platform})
+		return json.NewEncoder(w).Encode(map[string]string{
+			"name":     t.Name,
+			"version":  version,
+			"go":       runtime.Version(),
+			"platform": platform,
+		})
 	}
 	_, err := fmt.Fprintln(w, t.Name, version, runtime.Version(), platform)
 	return err

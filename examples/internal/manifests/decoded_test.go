@@ -26,14 +26,17 @@ func TestOnlyChangedFilesAreDecodedAgain(t *testing.T) {
 		{"a", "80", 1, 1, 0}, {"b", "80", 1, 2, 0}, {"b", "80", 0, 2, 0}, {"b", "81", 1, 2, 0},
 		{"b", "-1", 1, 2, 2}, {"a", "81", 1, 2, 2}, {"b", "80", 1, 2, 0},
 	} {
-		text := "{apiVersion: v1, kind: Service, metadata: {name: " + step.name + "}, spec: {ports: [{port: " + step.port + "}]}}"
+		text := "{apiVersion: v1, kind: Service, metadata: {name: " + step.name + "}, spec: {ports: [{port: " +
+			step.port + "}]}}"
 		if err := os.WriteFile(filepath.Join(dir, step.name+".yaml"), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		count = 0
 		all, err := in.Read(t.Context(), false)
-		if err != nil || count != step.decoded || len(all) != step.objects || in.Faults() != step.faults || len(in.files) != step.objects {
-			t.Errorf("step %d: %d decoded, %d objects, %d faults, %d files kept, %v; want %+v", i, count, len(all), in.Faults(), len(in.files), err, step)
+		if err != nil || count != step.decoded || len(all) != step.objects || in.Faults() != step.faults ||
+			len(in.files) != step.objects {
+			t.Errorf("step %d: %d decoded, %d objects, %d faults, %d files kept, %v; want %+v",
+				i, count, len(all), in.Faults(), len(in.files), err, step)
 		}
 	}
 }

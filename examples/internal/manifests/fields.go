@@ -41,11 +41,13 @@ var (
 	requirementSchema = flatSchema("key operator values")
 )
 
-// kindSchemas covers the kinds that the programs read and the library does not decode, as of Kubernetes 1.37. It descends
-// only into fields that a program uses. Pod specs and selectors are left to the library's decoders.
+// kindSchemas covers the kinds that the programs read and the library does not decode, as of Kubernetes 1.37. It
+// descends only into fields that a program uses. Pod specs and selectors are left to the library's decoders.
 var kindSchemas = map[string]schema{
 	"apps/v1 Deployment": kindSchema(schema{
-		"spec": workloadSpecSchema("replicas strategy minReadySeconds revisionHistoryLimit paused progressDeadlineSeconds"),
+		"spec": workloadSpecSchema(
+			"replicas strategy minReadySeconds revisionHistoryLimit paused progressDeadlineSeconds",
+		),
 	}),
 	"apps/v1 StatefulSet": kindSchema(schema{"spec": workloadSpecSchema(`replicas volumeClaimTemplates serviceName ordinals
 		podManagementPolicy updateStrategy revisionHistoryLimit minReadySeconds persistentVolumeClaimRetentionPolicy`)}),
@@ -58,7 +60,11 @@ var kindSchemas = map[string]schema{
 	"v1 ReplicationController": kindSchema(schema{"spec": workloadSpecSchema("replicas minReadySeconds")}),
 	"v1 ResourceQuota":         kindSchema(schema{"spec": flatSchema("hard scopes scopeSelector")}),
 	"v1 PersistentVolume": kindSchema(schema{"spec": schema{
-		"nodeAffinity": {"required": {"nodeSelectorTerms": {"matchExpressions": requirementSchema, "matchFields": requirementSchema}}},
+		"nodeAffinity": {
+			"required": {
+				"nodeSelectorTerms": {"matchExpressions": requirementSchema, "matchFields": requirementSchema},
+			},
+		},
 	}.withFields(`capacity accessModes claimRef persistentVolumeReclaimPolicy storageClassName mountOptions volumeMode
 		volumeAttributesClassName gcePersistentDisk awsElasticBlockStore hostPath glusterfs nfs rbd iscsi cinder cephfs fc flocker
 		flexVolume azureFile vsphereVolume quobyte azureDisk photonPersistentDisk portworxVolume scaleIO local storageos csi`)}),

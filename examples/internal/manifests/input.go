@@ -25,14 +25,15 @@ func As[T clusterparts.Keyed](obj Object) (clusterparts.Keyed, error) {
 }
 
 // Input is a set of manifests that a program reloads when they change. An invalid object keeps its last valid value. A
-// missing object is retained while some input is unreadable, because it may be in there. Problems are printed on standard
-// error.
+// missing object is retained while some input is unreadable, because it may be in there. Problems are printed on
+// standard error.
 type Input struct {
-	// OtherKinds decodes the objects that Kinds has no decoder for, and returns nil for one that is not used. Default: none is.
+	// OtherKinds decodes the objects that Kinds has no decoder for, and returns nil for one that is not used. Default:
+	// none is.
 	OtherKinds func(Object) clusterparts.Keyed
 
-	// KeepsFiles has Read return the same values as before for a file with the same bytes, without parsing it. The program must then
-	// not change them.
+	// KeepsFiles has Read return the same values as before for a file with the same bytes, without parsing it. The
+	// program must then not change them.
 	KeepsFiles bool
 
 	program string
@@ -85,9 +86,9 @@ func (in *Input) IsPartial() bool { return in.isPartial }
 // Invalid returns the values that decoders returned with an error, for the input of the last call of Read.
 func (in *Input) Invalid() []clusterparts.Keyed { return in.invalid }
 
-// Read returns the effective objects, by kind and key. On a reload, empty input is an error, because the files may be half
-// written. With careful, empty or partly unreadable input is an error on the first read too. After an error the previous
-// objects stay. An idle pipe blocks Read until ctx is done; Read must not be called again after that.
+// Read returns the effective objects, by kind and key. On a reload, empty input is an error, because the files may be
+// half written. With careful, empty or partly unreadable input is an error on the first read too. After an error the
+// previous objects stay. An idle pipe blocks Read until ctx is done; Read must not be called again after that.
 func (in *Input) Read(ctx context.Context, careful bool) (map[string]clusterparts.Keyed, error) {
 	done := make(chan struct{})
 	var all map[string]clusterparts.Keyed
@@ -112,14 +113,16 @@ func (in *Input) reloadManifests(careful bool) (map[string]clusterparts.Keyed, e
 	case first && unread && r.count == 0:
 		return nil, errors.New("the manifests cannot be read")
 	case first && unread && careful:
-		return nil, fmt.Errorf("some manifests cannot be read: state left by an earlier %s could be removed", in.program)
+		return nil, fmt.Errorf("some manifests cannot be read: state left by an earlier %s could be removed",
+			in.program)
 	case r.count == 0 && !unread && (careful || !first):
 		return nil, errors.New("there is nothing in the manifests")
 	}
 	for _, key := range slices.Sorted(maps.Keys(r.others)) {
 		if r.objects[key] != nil {
 			places := slices.Insert(r.others[key], r.rank[key], r.from[key])
-			in.Fault(fmt.Errorf("%s is in %s: only the one in %s counts", key, strings.Join(places, " and in "), r.from[key]))
+			in.Fault(fmt.Errorf("%s is in %s: only the one in %s counts",
+				key, strings.Join(places, " and in "), r.from[key]))
 		}
 	}
 	if unread || r.renamed {
@@ -143,7 +146,12 @@ type reading struct {
 
 func (in *Input) readObjects() *reading {
 	in.faults, in.invalid = 0, nil
-	r := &reading{objects: map[string]clusterparts.Keyed{}, from: map[string]string{}, others: map[string][]string{}, rank: map[string]int{}}
+	r := &reading{
+		objects: map[string]clusterparts.Keyed{},
+		from:    map[string]string{},
+		others:  map[string][]string{},
+		rank:    map[string]int{},
+	}
 	for d := range in.decodeFiles() {
 		if d.isUnread {
 			r.unread = true
@@ -198,7 +206,8 @@ func (in *Input) keepMissingObjects(all map[string]clusterparts.Keyed) {
 		}
 	}
 	if n := len(missing); n > 0 {
-		in.Fault(fmt.Errorf("missing objects are kept until all files can be read: %s", strings.Join(missing[:min(n, 5)], ", ")+andMoreSuffix(n-5)))
+		in.Fault(fmt.Errorf("missing objects are kept until all files can be read: %s",
+			strings.Join(missing[:min(n, 5)], ", ")+andMoreSuffix(n-5)))
 	}
 }
 
@@ -213,7 +222,8 @@ func andMoreSuffix(n int) string {
 // Service.
 func (o Object) isForeignKind() bool {
 	group, _, _ := strings.Cut(o.APIVersion, "/")
-	return strings.Contains(group, ".") && !slices.Contains([]string{"discovery.k8s.io", "networking.k8s.io", "gateway.networking.k8s.io"}, group)
+	return strings.Contains(group, ".") &&
+		!slices.Contains([]string{"discovery.k8s.io", "networking.k8s.io", "gateway.networking.k8s.io"}, group)
 }
 
 // rejectedObjectKey returns the kind and key of the object that err is about, and whether the name itself may be wrong.

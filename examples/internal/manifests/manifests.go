@@ -1,5 +1,5 @@
-// Package manifests reads Kubernetes objects in YAML or JSON from files, directories and standard input. A file may hold
-// several documents or Lists, such as the output of kubectl get -o yaml.
+// Package manifests reads Kubernetes objects in YAML or JSON from files, directories and standard input. A file may
+// hold several documents or Lists, such as the output of kubectl get -o yaml.
 package manifests
 
 import (
@@ -46,9 +46,9 @@ func (o Object) LocateFaults(err error) error {
 	return errors.Join(faults...)
 }
 
-// All yields the objects in the given files and directories, in order. "-", or no path at all, means stdin. Directories are
-// searched recursively, in name order, for .yaml, .yml and .json files; hidden files (such as editor locks) and pipes are
-// skipped. Unreadable input yields an error with its location, and iteration continues.
+// All yields the objects in the given files and directories, in order. "-", or no path at all, means stdin. Directories
+// are searched recursively, in name order, for .yaml, .yml and .json files; hidden files (such as editor locks) and
+// pipes are skipped. Unreadable input yields an error with its location, and iteration continues.
 func All(stdin io.Reader, paths ...string) iter.Seq2[Object, error] {
 	return func(yield func(Object, error) bool) {
 		for f, err := range readFiles(stdin, paths) {
@@ -142,7 +142,8 @@ func listManifestFiles(p string) ([]string, error) {
 			if d.IsDir() {
 				return fs.SkipDir
 			}
-		case !d.IsDir() && d.Type()&(fs.ModeNamedPipe|fs.ModeSocket|fs.ModeDevice) == 0 && slices.Contains([]string{".yaml", ".yml", ".json"}, strings.ToLower(filepath.Ext(name))):
+		case !d.IsDir() && d.Type()&(fs.ModeNamedPipe|fs.ModeSocket|fs.ModeDevice) == 0 &&
+			slices.Contains([]string{".yaml", ".yml", ".json"}, strings.ToLower(filepath.Ext(name))):
 			files = append(files, name)
 		}
 		return nil
@@ -167,7 +168,8 @@ func Parse(name string, text []byte) iter.Seq2[Object, error] {
 // knownKinds lists all kinds of the API versions that the programs read, as of Kubernetes 1.37 and Gateway API 1.6.
 var knownKinds = map[string][]string{
 	"v1": {
-		"Binding", "ComponentStatus", "ConfigMap", "Endpoints", "Event", "LimitRange", "Namespace", "Node", "PersistentVolume", "PersistentVolumeClaim",
+		"Binding", "ComponentStatus", "ConfigMap", "Endpoints", "Event", "LimitRange", "Namespace", "Node",
+		"PersistentVolume", "PersistentVolumeClaim",
 		"Pod", "PodTemplate", "ReplicationController", "ResourceQuota", "Secret", "Service", "ServiceAccount",
 	},
 	"apps/v1":              {"ControllerRevision", "DaemonSet", "Deployment", "ReplicaSet", "StatefulSet"},
@@ -177,12 +179,13 @@ var knownKinds = map[string][]string{
 	"policy/v1":            {"Eviction", "PodDisruptionBudget"},
 	"storage.k8s.io/v1":    {"CSIDriver", "CSINode", "CSIStorageCapacity", "StorageClass", "VolumeAttachment", "VolumeAttributesClass"},
 	"gateway.networking.k8s.io/v1": {
-		"BackendTLSPolicy", "GRPCRoute", "Gateway", "GatewayClass", "HTTPRoute", "ListenerSet", "ReferenceGrant", "TCPRoute", "TLSRoute", "UDPRoute",
+		"BackendTLSPolicy", "GRPCRoute", "Gateway", "GatewayClass", "HTTPRoute", "ListenerSet", "ReferenceGrant",
+		"TCPRoute", "TLSRoute", "UDPRoute",
 	},
 }
 
-// checkKind returns why a kind is invalid, or "". Programs skip kinds that they do not use, so a typo would otherwise go
-// unnoticed.
+// checkKind returns why a kind is invalid, or "". Programs skip kinds that they do not use, so a typo would otherwise
+// go unnoticed.
 func checkKind(t manifest.TypeMeta) string {
 	kind, version := t.Kind, t.APIVersion
 	all, known := knownKinds[version]

@@ -47,7 +47,8 @@ func TestParse(t *testing.T) {
 		{"no line end", "apiVersion: v1\nkind: Pod\nmetadata: {name: a}", []string{"v1 Pod a f:1"}},
 		{"windows", "\ufeffapiVersion: v1\r\nkind: Pod\r\nmetadata: {name: a}\r\n---\r\nkind: Node\r\n", []string{"v1 Pod a f:1", " Node  f:5"}},
 		{
-			"several", "# head\n\nkind: A\n---\nkind: B\n--- # more\nkind: C\n--- {kind: D}\n...\n%YAML 1.1\n---\nkind: E\n",
+			"several",
+			"# head\n\nkind: A\n---\nkind: B\n--- # more\nkind: C\n--- {kind: D}\n...\n%YAML 1.1\n---\nkind: E\n",
 			[]string{" A  f:1", " B  f:5", " C  f:6", " D  f:8", " E  f:12"},
 		},
 		{"marker in a text", "kind: A\nmetadata:\n  name: |\n    --- x\n    ---\n", []string{" A --- x\n---\n f:1"}},
@@ -55,7 +56,8 @@ func TestParse(t *testing.T) {
 		{"JSON stream", "{\"kind\":\"A\"}\n\n{\"kind\":\n\"B\"} {\"kind\":\"C\"}\n---\n{\"kind\":\"D\"}", []string{" A  f:1", " B  f:3", " C  f:4", " D  f:6"}},
 		{"flow style", "{kind: A, metadata: {name: x}}", []string{" A x f:1"}},
 		{
-			"list", "apiVersion: v1\nkind: List\nitems:\n- kind: A\n  metadata: {name: x}\n- apiVersion: v1\n  kind: PodList\n  items: [{metadata: {name: z}}]\n",
+			"list",
+			"apiVersion: v1\nkind: List\nitems:\n- kind: A\n  metadata: {name: x}\n- apiVersion: v1\n  kind: PodList\n  items: [{metadata: {name: z}}]\n",
 			[]string{" A x f:1: items[0]", "v1 Pod z f:1: items[1].items[0]"},
 		},
 		{"an error leaves the rest", "kind: A\n---\nkind: [\n---\nkind: C\n", []string{" A  f:1", "error f:3: ", " C  f:5"}},
@@ -67,10 +69,12 @@ func TestParse(t *testing.T) {
 		{"no kind", "a: b\n---\nkind: List\nitems: [{a: b}, {kind: A}]\n", []string{"error f:1: kind: required", " A  f:3: items[1]", "error f:3: items[0].kind: required"}},
 		{"wrong kind", "kind: 7\n", []string{"error f:1: kind: "}},
 		{
-			"misspelt kinds", "apiVersion: v1\nkind: Servcie\n---\napiVersion: discovery.k8s.io/v1\nkind: Endpointslice\n---\napiVersion: example.org/v1\nkind: Servcie\n" +
+			"misspelt kinds",
+			"apiVersion: v1\nkind: Servcie\n---\napiVersion: discovery.k8s.io/v1\nkind: Endpointslice\n---\napiVersion: example.org/v1\nkind: Servcie\n" +
 				"---\napiVersion: v1\nkind: List\nitems: [{apiVersion: v1, kind: pod}, {apiVersion: v1, kind: Pod}]\n",
 			[]string{
-				`error f:1: kind: there is no "Servcie" in v1`, `error f:4: kind: there is no "Endpointslice" in discovery.k8s.io/v1`, "example.org/v1 Servcie  f:7",
+				`error f:1: kind: there is no "Servcie" in v1`,
+				`error f:4: kind: there is no "Endpointslice" in discovery.k8s.io/v1`, "example.org/v1 Servcie  f:7",
 				"v1 Pod  f:10: items[1]", `error f:10: items[0].kind: there is no "pod" in v1`,
 			},
 		},
@@ -87,7 +91,13 @@ func TestParse(t *testing.T) {
 func TestAll(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{
-		"b.yaml": "kind: B1\n---\nkind: B2\n", "a.json": `{"kind":"A"}`, "sub/c.yml": "kind: C", "notes.txt": "kind: no", ".git/d.yaml": "kind: no", ".e.yaml": "kind: no", "one": "kind: One",
+		"b.yaml":      "kind: B1\n---\nkind: B2\n",
+		"a.json":      `{"kind":"A"}`,
+		"sub/c.yml":   "kind: C",
+		"notes.txt":   "kind: no",
+		".git/d.yaml": "kind: no",
+		".e.yaml":     "kind: no",
+		"one":         "kind: One",
 	} {
 		name = filepath.Join(dir, name)
 		if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
@@ -184,7 +194,10 @@ func TestFilesChanged(t *testing.T) {
 }
 
 func FuzzParse(f *testing.F) {
-	for _, s := range []string{"", "kind: A\n---\n{\"kind\":\"B\"}", "kind: List\nitems: [{kind: A}]\n", "--- |\n---\n...", "a: &a [*a]", "\xef\xbb\xbf%YAML\n--- x", "{\"a\":1}{", "? [a]\n: b"} {
+	for _, s := range []string{
+		"", "kind: A\n---\n{\"kind\":\"B\"}", "kind: List\nitems: [{kind: A}]\n", "--- |\n---\n...", "a: &a [*a]",
+		"\xef\xbb\xbf%YAML\n--- x", "{\"a\":1}{", "? [a]\n: b",
+	} {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, text string) {

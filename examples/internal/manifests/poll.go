@@ -15,14 +15,15 @@ type Files struct {
 	waits      int
 }
 
-// NewFiles must be called before the first read. Directories are watched recursively; standard input ("-") never changes.
+// NewFiles must be called before the first read. Directories are watched recursively; standard input ("-") never
+// changes.
 func NewFiles(paths ...string) *Files {
 	now := fingerprintFiles(paths)
 	return &Files{paths: paths, read: now, seen: now}
 }
 
-// Changed reports whether to reload now: once changed files are stable between two polls, or at every tenth poll if they
-// keep changing.
+// Changed reports whether to reload now: once changed files are stable between two polls, or at every tenth poll if
+// they keep changing.
 func (f *Files) Changed() bool { return f.shouldReload(fingerprintFiles(f.paths)) }
 
 func (f *Files) shouldReload(now string) bool {

@@ -1,5 +1,5 @@
-// Package yamljson converts YAML to JSON as kubectl does, but refuses duplicate keys, and aliases that would fill the memory. It is
-// apart from package manifest, so that those who read only JSON do not link it.
+// Package yamljson converts YAML to JSON as kubectl does, but refuses duplicate keys, and aliases that would fill the
+// memory. It is apart from package manifest, so that those who read only JSON do not link it.
 package yamljson
 
 import (
@@ -77,8 +77,8 @@ func findDuplicateKeys(value any, found map[string]bool) {
 	}
 }
 
-// measure returns what is left of room after a document with its aliases expanded. The parser limits how many values aliases make,
-// but not how long they are.
+// measure returns what is left of room after a document with its aliases expanded. The parser limits how many values
+// aliases make, but not how long they are.
 func measure(document []byte, room int) (left int, err error) {
 	var root lazyValue
 	if err = goyaml.Unmarshal(document, &root); err == nil {
@@ -87,8 +87,8 @@ func measure(document []byte, room int) (left int, err error) {
 	return room, err
 }
 
-// lazyValue is a value that has been parsed but not decoded, so that decoding can stop halfway. Null has no function. The pointer
-// makes each a key of its own.
+// lazyValue is a value that has been parsed but not decoded, so that decoding can stop halfway. Null has no function.
+// The pointer makes each a key of its own.
 type lazyValue struct{ decode *func(any) error }
 
 // UnmarshalText gets the strings "null" and "~", for which the parser does not call UnmarshalYAML.

@@ -23,7 +23,8 @@ func TestMergesAndDuplicates(t *testing.T) {
 		"a: &p [\"null\", '~', null, !!binary aGk=, {'null': '~'}]\nb: *p": `"b":["null","~",null,"hi",{"null":"~"}]`,
 	} {
 		data, err := NewConverter()([]byte(text))
-		if got := fmt.Sprint(string(data), err); !strings.Contains(got, want) || strings.Contains(want, `"k"`) && strings.Contains(got, `"x"`) {
+		got := fmt.Sprint(string(data), err)
+		if !strings.Contains(got, want) || strings.Contains(want, `"k"`) && strings.Contains(got, `"x"`) {
 			t.Errorf("%q gives %s, want %s", text, got, want)
 		}
 	}

@@ -5,8 +5,8 @@ import (
 	"net/netip"
 )
 
-// DefaultAdvertiseAddr returns the address to advertise on a machine without routes: the first private one, else the first
-// global one, else loopback. ipv4 restricts the choice to that family.
+// DefaultAdvertiseAddr returns the address to advertise on a machine without routes: the first private one, else the
+// first global one, else loopback. ipv4 restricts the choice to that family.
 func DefaultAdvertiseAddr(ipv4 bool) netip.Addr {
 	best, rank := netip.AddrFrom4([4]byte{127, 0, 0, 1}), 0
 	addrs, err := net.InterfaceAddrs()
@@ -35,8 +35,8 @@ func DefaultAdvertiseAddr(ipv4 bool) netip.Addr {
 	return best
 }
 
-// OtherFamilyAddrs returns a lasting address of the other IP family from the interface that has a. It returns nil if there is
-// none, or if a is a loopback address or not local.
+// OtherFamilyAddrs returns a lasting address of the other IP family from the interface that has a. It returns nil if
+// there is none, or if a is a loopback address or not local.
 func OtherFamilyAddrs(a netip.Addr) []netip.Addr {
 	if a.IsLoopback() {
 		return nil

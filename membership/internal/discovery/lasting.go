@@ -8,11 +8,12 @@ import (
 	"strings"
 )
 
-// Replacements maps each temporary IPv6 address (RFC 8981) of the machine to a lasting one of the same network. The system
-// prefers a temporary address as a source, and drops it after a day or so.
+// Replacements maps each temporary IPv6 address (RFC 8981) of the machine to a lasting one of the same network. The
+// system prefers a temporary address as a source, and drops it after a day or so.
 type Replacements map[netip.Addr]netip.Addr
 
-// ReadReplacements returns those of this machine. Only Linux tells which addresses are temporary; elsewhere there are none.
+// ReadReplacements returns those of this machine. Only Linux tells which addresses are temporary; elsewhere there are
+// none.
 func ReadReplacements() Replacements {
 	table, _ := os.ReadFile("/proc/thread-self/net/if_inet6")
 	return parseReplacements(string(table))
@@ -26,7 +27,8 @@ func (r Replacements) Lasting(a netip.Addr) netip.Addr {
 	return a
 }
 
-// parseReplacements reads lines of address, interface index, prefix length, scope, flags and interface name, in hexadecimal.
+// parseReplacements reads lines of address, interface index, prefix length, scope, flags and interface name, in
+// hexadecimal.
 func parseReplacements(table string) Replacements {
 	const temporary, unusable = 0x01, 0x08 | 0x20 // IFA_F_TEMPORARY; IFA_F_DADFAILED and IFA_F_DEPRECATED
 	type entry struct {
@@ -51,7 +53,9 @@ func parseReplacements(table string) Replacements {
 		}
 		network := netip.PrefixFrom(t.addr, 64) // temporary addresses exist for no other length
 		for _, e := range all {
-			if best, has := r[t.addr]; e.link == t.link && e.flags&(temporary|unusable) == 0 && network.Contains(e.addr) && (!has || e.addr.Less(best)) {
+			best, has := r[t.addr]
+			if e.link == t.link && e.flags&(temporary|unusable) == 0 && network.Contains(e.addr) &&
+				(!has || e.addr.Less(best)) {
 				r[t.addr] = e.addr
 			}
 		}

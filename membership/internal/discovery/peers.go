@@ -10,10 +10,11 @@ import (
 	"slices"
 )
 
-// The peers file is a hint where to join after a restart, so a damaged one is not fatal. It is synced before it replaces the
-// previous one: if all members lose power and have no seeds, nothing else reunites them.
+// The peers file is a hint where to join after a restart, so a damaged one is not fatal. It is synced before it
+// replaces the previous one: if all members lose power and have no seeds, nothing else reunites them.
 //
-// To change the format, raise peersVersion, keep reading all earlier versions, and add a directory to membership/testdata.
+// To change the format, raise peersVersion, keep reading all earlier versions, and add a directory to
+// membership/testdata.
 const (
 	peersFile    = "peers.json"
 	lockFile     = "lock"
@@ -53,8 +54,8 @@ func LockDir(dir string) (unlock func(), err error) {
 	return func() { unlockFile(f); _ = f.Close() }, nil
 }
 
-// ReadPeers returns the addresses that an earlier run saved, if any. The error wraps ErrDirVersion for an unknown format;
-// any other error means that the file is unreadable, damaged or from another cluster.
+// ReadPeers returns the addresses that an earlier run saved, if any. The error wraps ErrDirVersion for an unknown
+// format; any other error means that the file is unreadable, damaged or from another cluster.
 func ReadPeers(dir, cluster string) ([]netip.AddrPort, error) {
 	if dir == "" {
 		return nil, nil
@@ -72,8 +73,9 @@ func ReadPeers(dir, cluster string) ([]netip.AddrPort, error) {
 		Version int `json:"version"`
 	}
 	if json.Unmarshal(b, &header) == nil && header.Version > peersVersion {
-		return nil, fmt.Errorf("%w: %s has version %d, and this program reads version %d; upgrade, or delete the file and join through seeds",
-			ErrDirVersion, path, header.Version, peersVersion)
+		return nil,
+			fmt.Errorf("%w: %s has version %d, and this program reads version %d; upgrade, or delete the file and join through seeds",
+				ErrDirVersion, path, header.Version, peersVersion)
 	}
 	var p peersDocument
 	if len(b) > maxPeersFile || json.Unmarshal(b, &p) != nil || p.Version != peersVersion {

@@ -13,7 +13,10 @@ import (
 const maxRouteLookups = 32
 
 // beyondDefaultRoute are documentation addresses, which only a default route covers.
-var beyondDefaultRoute = []netip.AddrPort{netip.MustParseAddrPort("203.0.113.1:9"), netip.MustParseAddrPort("[2001:db8:ffff::1]:9")}
+var beyondDefaultRoute = []netip.AddrPort{
+	netip.MustParseAddrPort("203.0.113.1:9"),
+	netip.MustParseAddrPort("[2001:db8:ffff::1]:9"),
+}
 
 // Routes finds the address that a wildcard listener should advertise. It connects UDP sockets, which sends nothing.
 type Routes struct {
@@ -22,8 +25,8 @@ type Routes struct {
 	Replacements Replacements
 }
 
-// ChooseSource returns the local address that leads to seeds or peers on other machines, else a seed that is an address of
-// this machine, else the default route's address, else the zero value. Among equals current wins, then the first.
+// ChooseSource returns the local address that leads to seeds or peers on other machines, else a seed that is an address
+// of this machine, else the default route's address, else the zero value. Among equals current wins, then the first.
 func (r Routes) ChooseSource(ctx context.Context, current netip.Addr, seeds, peers []netip.AddrPort) netip.Addr {
 	sources, ownSeeds := r.lookupSources(ctx, current, seeds)
 	if !slices.Contains(sources, current) {
@@ -42,9 +45,11 @@ func (r Routes) ChooseSource(ctx context.Context, current netip.Addr, seeds, pee
 	return cmp.Or(sources...)
 }
 
-// lookupSources returns the source addresses towards remote targets, up to the first that equals current, and the targets
-// that are local.
-func (r Routes) lookupSources(ctx context.Context, current netip.Addr, targets []netip.AddrPort) (sources, local []netip.Addr) {
+// lookupSources returns the source addresses towards remote targets, up to the first that equals current, and the
+// targets that are local.
+func (r Routes) lookupSources(
+	ctx context.Context, current netip.Addr, targets []netip.AddrPort,
+) (sources, local []netip.Addr) {
 	for _, to := range targets[:min(len(targets), maxRouteLookups)] {
 		if r.IPv4Only && !to.Addr().Is4() {
 			continue

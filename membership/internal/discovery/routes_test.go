@@ -56,7 +56,9 @@ func TestChooseSource(t *testing.T) {
 		current, _ := netip.ParseAddr(c.current)
 		want, _ := netip.ParseAddr(c.want)
 		r := Routes{Network: routeTable{routes: strings.Fields(links + c.route)}, IPv4Only: c.ipv4Only}
-		if got := r.ChooseSource(t.Context(), current, LiteralSeeds(strings.Fields(c.seeds)), LiteralSeeds(strings.Fields(c.peers))); got != want {
+		got := r.ChooseSource(t.Context(), current, LiteralSeeds(strings.Fields(c.seeds)),
+			LiteralSeeds(strings.Fields(c.peers)))
+		if got != want {
 			t.Errorf("%s: %v, want %v", name, got, want)
 		}
 	}

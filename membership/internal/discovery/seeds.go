@@ -1,4 +1,5 @@
-// Package discovery finds addresses: those of seeds, those of peers saved before a restart, and the local one to advertise.
+// Package discovery finds addresses: those of seeds, those of peers saved before a restart, and the local one to
+// advertise.
 package discovery
 
 import (

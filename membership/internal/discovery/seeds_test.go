@@ -15,7 +15,8 @@ import (
 // zone holds the records of the test's name server, which never answers queries for silent.test.
 var zone = []string{
 	"two.test. A 10.0.0.1", "two.test. A 10.0.0.2", "two.test. AAAA fd00::1",
-	"_gossip._tcp.test. SRV 0 0 7001 up.test.", "_gossip._tcp.test. SRV 0 0 7002 down.test.", "_gossip._tcp.test. SRV 0 0 7003 two.test.",
+	"_gossip._tcp.test. SRV 0 0 7001 up.test.", "_gossip._tcp.test. SRV 0 0 7002 down.test.",
+	"_gossip._tcp.test. SRV 0 0 7003 two.test.",
 	"up.test. A 10.0.0.3",
 }
 
@@ -52,7 +53,8 @@ func serve(t *testing.T) {
 	go func() { ended <- s.ActivateAndServe() }()
 	was := net.DefaultResolver
 	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		// An abandoned lookup may dial while the cleanup restores net.DefaultResolver, which a Dialer without a Resolver reads.
+		// An abandoned lookup may dial while the cleanup restores net.DefaultResolver, which a Dialer without a
+		// Resolver reads.
 		return (&net.Dialer{Resolver: was}).DialContext(ctx, "udp", pc.LocalAddr().String())
 	}}
 	t.Cleanup(func() {
@@ -62,7 +64,8 @@ func serve(t *testing.T) {
 	})
 }
 
-// All forms of seed addresses and names are resolved. Lookups run concurrently, and a failed one does not affect the others.
+// All forms of seed addresses and names are resolved. Lookups run concurrently, and a failed one does not affect the
+// others.
 func TestResolve(t *testing.T) {
 	serve(t)
 	for _, c := range []struct {

@@ -34,16 +34,20 @@ const (
 
 // Hooks connect an Authenticator to its member. They may be called from any goroutine that calls the Authenticator.
 type Hooks struct {
-	CountDrop     func(packet.DropReason, error)                                          // counts rejected input
-	LookupBoot    func(wire string) (known, alive bool)                                   // alive: up now, or until very recently
-	Broadcast     func(name string, message []byte)                                       // gossips a message, replacing one with the same name
-	Redeliver     func(packet []byte)                                                     // passes an announcement to memberlist again
-	RequestProofs func(whom map[string]netip.AddrPort, f func(name string, proof []byte)) // calls f with each member's Proof
+	CountDrop func(packet.DropReason, error) // counts rejected input
+	// alive: up now, or until very recently.
+	LookupBoot func(wire string) (known, alive bool)
+	// Gossips a message, replacing one with the same name.
+	Broadcast func(name string, message []byte)
+	// Passes an announcement to memberlist again.
+	Redeliver func(packet []byte)
+	// Calls f with each member's Proof.
+	RequestProofs func(whom map[string]netip.AddrPort, f func(name string, proof []byte))
 }
 
 // Authenticator signs this boot's messages and verifies those of other boots. A nil Authenticator stands for a cluster
-// without TLS: it signs nothing and accepts everything. Its methods are safe for concurrent use; only Run and the handshakes
-// wait for the network.
+// without TLS: it signs nothing and accepts everything. Its methods are safe for concurrent use; only Run and the
+// handshakes wait for the network.
 type Authenticator struct {
 	cluster, wire string
 	tls, server   *tls.Config
@@ -88,8 +92,16 @@ func NewAuthenticator(cfg *tls.Config, cluster, wire string, hooks Hooks) (*Auth
 		return nil, err
 	}
 	r := &Authenticator{
-		cluster: cluster, wire: wire, tls: cfg, server: certs.Mutual(cfg), key: key, hooks: hooks, certCheckedAt: time.Now(),
-		known: map[string]*verifiedBoot{}, pending: map[string]*pendingBoot{}, verified: map[[sha256.Size]byte]struct{}{},
+		cluster:       cluster,
+		wire:          wire,
+		tls:           cfg,
+		server:        certs.Mutual(cfg),
+		key:           key,
+		hooks:         hooks,
+		certCheckedAt: time.Now(),
+		known:         map[string]*verifiedBoot{},
+		pending:       map[string]*pendingBoot{},
+		verified:      map[[sha256.Size]byte]struct{}{},
 	}
 	if _, err := r.renewProof(); err != nil {
 		return nil, err
@@ -105,7 +117,10 @@ func (r *Authenticator) currentCertificate() (*tls.Certificate, error) {
 	case err != nil:
 		return nil, err
 	case c.GetClientCertificate != nil:
-		return c.GetClientCertificate(&tls.CertificateRequestInfo{Version: tls.VersionTLS13, SignatureSchemes: signatureSchemes})
+		return c.GetClientCertificate(&tls.CertificateRequestInfo{
+			Version:          tls.VersionTLS13,
+			SignatureSchemes: signatureSchemes,
+		})
 	case len(c.Certificates) == 0:
 		return nil, errors.New("membership: there is no certificate")
 	}
@@ -190,7 +205,8 @@ func (r *Authenticator) renewAndPrune(now time.Time) {
 	r.mu.Unlock()
 }
 
-// acceptProof stores a proof, and reports whether it was valid and new. It redelivers an announcement that waited for it.
+// acceptProof stores a proof, and reports whether it was valid and new. It redelivers an announcement that waited for
+// it.
 func (r *Authenticator) acceptProof(wire string, proof []byte) bool {
 	if wire == r.wire {
 		return false
@@ -210,7 +226,8 @@ func (r *Authenticator) acceptProof(wire string, proof []byte) bool {
 	}
 	key, nth, err := verifyProof(cfg, r.cluster, wire, proof)
 	if err != nil {
-		// Members relay proofs that have expired since they verified them. That is not counted; we ask the owner instead.
+		// Members relay proofs that have expired since they verified them. That is not counted; we ask the owner
+		// instead.
 		if invalid := (x509.CertificateInvalidError{}); !errors.As(err, &invalid) || invalid.Reason != x509.Expired {
 			r.hooks.CountDrop(packet.BadIdentity, err)
 		}
@@ -323,8 +340,8 @@ func announcementSigningInput(addr netip.AddrPort, meta []byte) []byte {
 	return append([]byte("\x00"+addr.String()+"\x00"), meta...)
 }
 
-// VerifyAnnouncement reports, without blocking, whether an alive message is signed by its boot. vsn holds memberlist's six
-// protocol versions. If the proof is missing, it returns false and redelivers the message when the proof arrives.
+// VerifyAnnouncement reports, without blocking, whether an alive message is signed by its boot. vsn holds memberlist's
+// six protocol versions. If the proof is missing, it returns false and redelivers the message when the proof arrives.
 func (r *Authenticator) VerifyAnnouncement(wire string, ip []byte, port uint16, meta []byte, vsn [6]byte) bool {
 	if r == nil {
 		return true
@@ -342,7 +359,8 @@ func (r *Authenticator) VerifyAnnouncement(wire string, ip []byte, port uint16, 
 	if ok {
 		delete(r.pending, wire)
 		// Generation and revision only grow, so a replayed meta is ignored.
-		if b := r.known[wire]; b != nil && (b.meta == nil || bytes.Compare(signedMeta[genAt:hashAt], b.meta[genAt:hashAt]) > 0) {
+		b := r.known[wire]
+		if b != nil && (b.meta == nil || bytes.Compare(signedMeta[genAt:hashAt], b.meta[genAt:hashAt]) > 0) {
 			b.meta = bytes.Clone(signedMeta)
 		}
 	}

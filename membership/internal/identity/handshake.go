@@ -28,8 +28,8 @@ func (p PeerNames) Includes(name string) bool {
 	return p == nil || slices.Contains(p, memberNameOf(name))
 }
 
-// ClientHandshake runs TLS on an outbound stream. Unless name is empty, the peer must be the member with that name or wire
-// name. A rejected certificate is an ErrCertificate.
+// ClientHandshake runs TLS on an outbound stream. Unless name is empty, the peer must be the member with that name or
+// wire name. A rejected certificate is an ErrCertificate.
 func (r *Authenticator) ClientHandshake(ctx context.Context, c net.Conn, name string) (net.Conn, error) {
 	if r == nil {
 		return c, nil

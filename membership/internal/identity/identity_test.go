@@ -106,7 +106,11 @@ func TestProof(t *testing.T) {
 	}
 	judge := open(t, tlsConfigFor(t, ca, ca, "judge", time.Hour), "judge~1")
 	for name, key := range map[string]crypto.Signer{"p384": p384, "rsa": rsaKey, "ed25519": edKey} {
-		own := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name}, NotAfter: time.Now().Add(time.Hour)}
+		own := &x509.Certificate{
+			SerialNumber: big.NewInt(1),
+			Subject:      pkix.Name{CommonName: name},
+			NotAfter:     time.Now().Add(time.Hour),
+		}
 		der, err := x509.CreateCertificate(rand.Reader, own, own, key.Public(), key)
 		if err != nil {
 			t.Fatal(err)
@@ -117,7 +121,10 @@ func TestProof(t *testing.T) {
 		}
 		roots := x509.NewCertPool()
 		roots.AddCert(cert)
-		cfg := &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}, RootCAs: roots}
+		cfg := &tls.Config{
+			Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}},
+			RootCAs:      roots,
+		}
 		a, b := open(t, cfg, name+"~1"), open(t, cfg, name+"~2")
 		a.FilterMessage(b.Proof())
 		if len(a.refused) > 0 || a.known[name+"~2"] == nil {
@@ -168,7 +175,8 @@ func TestProof(t *testing.T) {
 func TestVerifyAnnouncement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := authority(t)
-		a, b := open(t, tlsConfigFor(t, ca, ca, "a", time.Hour), "a~1"), open(t, tlsConfigFor(t, ca, ca, "b", time.Hour), "b~1")
+		a := open(t, tlsConfigFor(t, ca, ca, "a", time.Hour), "a~1")
+		b := open(t, tlsConfigFor(t, ca, ca, "b", time.Hour), "b~1")
 		signedMeta := b.SignAnnouncement(at, meta(1, "x"))
 		if a.judge("b~1", at, signedMeta) || len(a.again) > 0 {
 			t.Error("believed before its proof came")
@@ -181,7 +189,8 @@ func TestVerifyAnnouncement(t *testing.T) {
 			t.Error("not believed, or still waited for")
 		}
 		for what, ok := range map[string]bool{
-			"address": a.judge("b~1", netip.MustParseAddrPort("10.0.0.2:7946"), signedMeta), "meta": a.judge("b~1", at, append([]byte{2}, signedMeta[1:]...)),
+			"address": a.judge("b~1", netip.MustParseAddrPort("10.0.0.2:7946"), signedMeta),
+			"meta":    a.judge("b~1", at, append([]byte{2}, signedMeta[1:]...)),
 			"nothing": a.judge("b~1", at, nil),
 		} {
 			if ok {
@@ -196,10 +205,12 @@ func TestVerifyAnnouncement(t *testing.T) {
 		record := func(rev byte, text string) []byte {
 			return append(append(head(msgAttributes, "b~1"), 0, 0, 0, 0, 0, 0, 0, rev), text...)
 		}
-		if a.FilterMessage(record(1, "x")) == nil || a.FilterMessage(record(1, "y")) != nil || a.FilterMessage(record(2, "x")) != nil {
+		if a.FilterMessage(record(1, "x")) == nil || a.FilterMessage(record(1, "y")) != nil ||
+			a.FilterMessage(record(2, "x")) != nil {
 			t.Error("other attributes than those announced")
 		}
-		if !a.judge("b~1", at, b.SignAnnouncement(at, meta(2, "z"))) || !a.judge("b~1", at, signedMeta) || a.FilterMessage(record(2, "z")) == nil {
+		if !a.judge("b~1", at, b.SignAnnouncement(at, meta(2, "z"))) || !a.judge("b~1", at, signedMeta) ||
+			a.FilterMessage(record(2, "z")) == nil {
 			t.Error("a former announcement counts")
 		}
 
@@ -220,11 +231,13 @@ func TestVerifyAnnouncement(t *testing.T) {
 	})
 }
 
-// Only a member itself can announce that it stops or leaves. Others can ask to forget it if it is not alive, and a receiver
-// re-signs that intent with its own key.
+// Only a member itself can announce that it stops or leaves. Others can ask to forget it if it is not alive, and a
+// receiver re-signs that intent with its own key.
 func TestIntents(t *testing.T) {
 	ca := authority(t)
-	a, b, c := open(t, tlsConfigFor(t, ca, ca, "a", time.Hour), "a~1"), open(t, tlsConfigFor(t, ca, ca, "b", time.Hour), "b~1"), open(t, tlsConfigFor(t, ca, ca, "c", time.Hour), "c~1")
+	a := open(t, tlsConfigFor(t, ca, ca, "a", time.Hour), "a~1")
+	b := open(t, tlsConfigFor(t, ca, ca, "b", time.Hour), "b~1")
+	c := open(t, tlsConfigFor(t, ca, ca, "c", time.Hour), "c~1")
 	a.FilterMessage(b.Proof())
 	c.FilterMessage(a.Proof())
 	say := func(by *testMember, about string, what byte, seq uint64) []byte {
@@ -266,7 +279,9 @@ func TestRenewal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := authority(t)
 		now := tlsConfigFor(t, ca, ca, "a", time.Hour)
-		a := open(t, &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return now, nil }}, "a~1")
+		a := open(t, &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+			return now, nil
+		}}, "a~1")
 		b := open(t, tlsConfigFor(t, ca, ca, "b", time.Hour), "b~1")
 		b.FilterMessage(a.Proof())
 		b.FilterMessage(open(t, tlsConfigFor(t, ca, ca, "gone", time.Hour), "gone~1").Proof())
@@ -309,9 +324,12 @@ func FuzzFilterMessage(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	r, err := NewAuthenticator(&tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: a.Pool()}, "test", "a~1", Hooks{
-		CountDrop: func(packet.DropReason, error) {}, LookupBoot: func(string) (known, alive bool) { return true, false }, Broadcast: func(string, []byte) {},
-	})
+	r, err := NewAuthenticator(&tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: a.Pool()}, "test",
+		"a~1", Hooks{
+			CountDrop:  func(packet.DropReason, error) {},
+			LookupBoot: func(string) (known, alive bool) { return true, false },
+			Broadcast:  func(string, []byte) {},
+		})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -321,7 +339,8 @@ func FuzzFilterMessage(f *testing.F) {
 	f.Add(r.Proof())
 	f.Add([]byte{1, 0, 0, 0, 0, 2, 4, 9})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if _, _, ok := splitWireHeader(b); ok && b[0] != msgCoordinate && b[0] != msgVerdict && r.FilterMessage(b) != nil {
+		_, _, ok := splitWireHeader(b)
+		if ok && b[0] != msgCoordinate && b[0] != msgVerdict && r.FilterMessage(b) != nil {
 			t.Errorf("%q is believed", b)
 		}
 		r.FilterPushPull(b)

@@ -83,8 +83,8 @@ func (r *Authenticator) filterAndRelay(b []byte, relayOneIn int) []byte {
 	return b
 }
 
-// filterIntent accepts an intent signed by the member that it is about. Any member may sign a Forget, but not for a live
-// member. We re-sign a Forget, because the original signer may be gone by the time a new member receives it.
+// filterIntent accepts an intent signed by the member that it is about. Any member may sign a Forget, but not for a
+// live member. We re-sign a Forget, because the original signer may be gone by the time a new member receives it.
 func (r *Authenticator) filterIntent(wire string, b, rest []byte) []byte {
 	n := 1 + 8 + ageLen + SignatureLen
 	if len(rest) < n {
@@ -100,15 +100,16 @@ func (r *Authenticator) filterIntent(wire string, b, rest []byte) []byte {
 	if rest[0] != intentForget || binary.BigEndian.Uint64(rest[1:]) >= maxForgetSeq || !r.isSignedBy(by, text, sig) {
 		return nil
 	}
-	if _, alive := r.hooks.LookupBoot(wire); alive && wire != r.wire { // a Forget of this member passes, so that we refute it
+	if _, alive := r.hooks.LookupBoot(wire); alive && wire != r.wire {
+		// A Forget of this member passes, so that we refute it.
 		return nil
 	}
 	b = b[:len(b)-len(rest)+1+8+ageLen]
 	return append(slices.Clip(b), r.SignMessage(b)...)
 }
 
-// FilterPushPull removes the messages that are not authentic from a push/pull payload. The payload is a version, the sender,
-// and messages with four-byte length prefixes.
+// FilterPushPull removes the messages that are not authentic from a push/pull payload. The payload is a version, the
+// sender, and messages with four-byte length prefixes.
 func (r *Authenticator) FilterPushPull(state []byte) []byte {
 	sender, rest, ok := splitWireHeader(state)
 	if r == nil || !ok {

@@ -22,14 +22,15 @@ import (
 var ErrCertificate = errors.New("membership: certificate refused")
 
 // A proof starts with the binding: the boot's public key and a sequence number. A signature of the binding by the
-// certificate's key follows, then the certificate chain, each part with a two-byte length prefix. Among the proofs of one
-// boot, the highest sequence number wins.
+// certificate's key follows, then the certificate chain, each part with a two-byte length prefix. Among the proofs of
+// one boot, the highest sequence number wins.
 const (
 	maxChain   = 10
 	bindingLen = ed25519.PublicKeySize + 8
 )
 
-// proofSigningInput is what the certificate's key signs. Its prefix separates it from other uses of that key, such as TLS.
+// proofSigningInput is what the certificate's key signs. Its prefix separates it from other uses of that key, such as
+// TLS.
 func proofSigningInput(cluster, wire string, bound []byte) []byte {
 	return slices.Concat([]byte("clusterparts/membership: the key of\x00"+cluster+"\x00"+wire+"\x00"), bound)
 }
@@ -65,7 +66,9 @@ func createProof(cert *tls.Certificate, cluster, wire string, key ed25519.Public
 
 // verifyProof returns the key that a proof binds to a wire name, and the proof's sequence number. cfg comes from
 // certs.Dialling, so the same certificates are trusted as on a connection.
-func verifyProof(cfg *tls.Config, cluster, wire string, proof []byte) (key ed25519.PublicKey, number uint64, err error) {
+func verifyProof(
+	cfg *tls.Config, cluster, wire string, proof []byte,
+) (key ed25519.PublicKey, number uint64, err error) {
 	bad := func(err error) (ed25519.PublicKey, uint64, error) {
 		return nil, 0, fmt.Errorf("%w: of %s: %w", ErrCertificate, wire, err)
 	}
@@ -95,7 +98,11 @@ func verifyProof(cfg *tls.Config, cluster, wire string, proof []byte) (key ed255
 	if names := certs.Names(chain[0]); !slices.Contains(names, memberNameOf(wire)) {
 		return bad(fmt.Errorf("it was issued to %q", names))
 	}
-	if err := cfg.VerifyConnection(tls.ConnectionState{Version: tls.VersionTLS13, ServerName: memberNameOf(wire), PeerCertificates: chain}); err != nil {
+	if err := cfg.VerifyConnection(tls.ConnectionState{
+		Version:          tls.VersionTLS13,
+		ServerName:       memberNameOf(wire),
+		PeerCertificates: chain,
+	}); err != nil {
 		return bad(err)
 	}
 	algorithm := x509.SHA256WithRSAPSS

@@ -166,8 +166,8 @@ func (e *Envelope) OpenPacket(p []byte) ([]byte, DropReason) {
 	return b, NotDropped
 }
 
-// ReadHeader reads a stream's header, and returns the envelope for the rest of that stream. The caller has set a deadline.
-// Errors: a Refusal, ErrRefused, and those of r.
+// ReadHeader reads a stream's header, and returns the envelope for the rest of that stream. The caller has set a
+// deadline. Errors: a Refusal, ErrRefused, and those of r.
 func (e *Envelope) ReadHeader(r io.Reader) (in Envelope, kind byte, err error) {
 	h := make([]byte, headerLen)
 	if _, err := io.ReadFull(r, h); err != nil {

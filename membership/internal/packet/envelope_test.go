@@ -24,17 +24,34 @@ func testKeys(t testing.TB, firsts ...byte) *Keyring {
 
 // A packet can be decrypted only if it is unmodified, and only with the right cluster name and key.
 func TestPacketEnvelope(t *testing.T) {
-	plain, a, b, ab := Envelope{"one", nil, false}, Envelope{"one", testKeys(t, 'a'), false}, Envelope{"one", testKeys(t, 'b'), false}, Envelope{"one", testKeys(t, 'b', 'a'), false}
+	plain := Envelope{"one", nil, false}
+	a := Envelope{"one", testKeys(t, 'a'), false}
+	b := Envelope{"one", testKeys(t, 'b'), false}
+	ab := Envelope{"one", testKeys(t, 'b', 'a'), false}
 	known, knownKey := Envelope{"one", nil, true}, Envelope{"one", testKeys(t, 'a'), true}
 	other, otherKey := Envelope{"two", nil, false}, Envelope{"two", testKeys(t, 'a'), false}
 	for _, c := range []struct {
 		from, to Envelope
 		want     DropReason
 	}{
-		{plain, plain, NotDropped}, {a, a, NotDropped}, {a, ab, NotDropped}, {ab, b, NotDropped}, {ab, a, BadKey}, {a, b, BadKey},
-		{plain, a, BadKey}, {a, plain, BadKey}, {plain, other, OtherCluster}, {a, otherKey, OtherCluster}, {plain, otherKey, OtherCluster},
-		{known, known, NotDropped}, {knownKey, knownKey, NotDropped}, {known, knownKey, BadKey}, {known, plain, NoIdentity}, {a, knownKey, NoIdentity},
-		{knownKey, plain, NoIdentity}, {known, other, OtherCluster},
+		{plain, plain, NotDropped},
+		{a, a, NotDropped},
+		{a, ab, NotDropped},
+		{ab, b, NotDropped},
+		{ab, a, BadKey},
+		{a, b, BadKey},
+		{plain, a, BadKey},
+		{a, plain, BadKey},
+		{plain, other, OtherCluster},
+		{a, otherKey, OtherCluster},
+		{plain, otherKey, OtherCluster},
+		{known, known, NotDropped},
+		{knownKey, knownKey, NotDropped},
+		{known, knownKey, BadKey},
+		{known, plain, NoIdentity},
+		{a, knownKey, NoIdentity},
+		{knownKey, plain, NoIdentity},
+		{known, other, OtherCluster},
 	} {
 		p := c.from.SealPacket([]byte("hello"))
 		if len(p) != 5+c.from.Overhead() {
@@ -70,7 +87,8 @@ func FuzzPacket(f *testing.F) {
 			t.Errorf("%x opens as %x", b, got)
 		}
 		if got, fault := sealed.OpenPacket(b); fault == NotDropped {
-			if again, fault := sealed.OpenPacket(sealed.SealPacket(got)); fault != NotDropped || !bytes.Equal(got, again) {
+			again, fault := sealed.OpenPacket(sealed.SealPacket(got))
+			if fault != NotDropped || !bytes.Equal(got, again) {
 				t.Errorf("%x opens as %x", b, got)
 			}
 		}
@@ -127,8 +145,12 @@ func TestSealedStream(t *testing.T) {
 	flipped := slices.Clone(frames[0])
 	flipped[len(flipped)-1] ^= 1
 	for what, b := range map[string][]byte{
-		"changed": flipped, "lost": frames[1], "swapped": slices.Concat(frames[1], frames[0]), "repeated": slices.Concat(frames[0], frames[0]),
-		"too long": {0, 2, 0, 0}, "too short": {0, 0, 0, 3, 1, 2, 3},
+		"changed":   flipped,
+		"lost":      frames[1],
+		"swapped":   slices.Concat(frames[1], frames[0]),
+		"repeated":  slices.Concat(frames[0], frames[0]),
+		"too long":  {0, 2, 0, 0},
+		"too short": {0, 0, 0, 3, 1, 2, 3},
 	} {
 		got, refused, err := read(e, KindGossip, false, b)
 		if !refused || !errors.Is(err, ErrRefused) || len(got) > 1 {
@@ -139,7 +161,11 @@ func TestSealedStream(t *testing.T) {
 		e      Envelope
 		kind   byte
 		dialer bool
-	}{"sent back": {e, KindGossip, true}, "another kind": {e, KindFetch, false}, "another cluster": {Envelope{"two", e.Keys, false}, KindGossip, false}} {
+	}{
+		"sent back":       {e, KindGossip, true},
+		"another kind":    {e, KindFetch, false},
+		"another cluster": {Envelope{"two", e.Keys, false}, KindGossip, false},
+	} {
 		if got, refused, _ := read(x.e, x.kind, x.dialer, w.out.Bytes()); !refused || len(got) > 0 {
 			t.Errorf("%s: %d bytes, refused %v", what, len(got), refused)
 		}

@@ -9,8 +9,8 @@ import (
 	"net"
 )
 
-// ExchangeKeys encrypts a KindSecret stream with a key from an ephemeral X25519 exchange. That defeats eavesdropping. It
-// authenticates neither side, so it does not defeat a man in the middle.
+// ExchangeKeys encrypts a KindSecret stream with a key from an ephemeral X25519 exchange. That defeats eavesdropping.
+// It authenticates neither side, so it does not defeat a man in the middle.
 func ExchangeKeys(c net.Conn, dialer bool) (net.Conn, error) {
 	own, err := ecdh.X25519().GenerateKey(rand.Reader)
 	if err != nil {

@@ -105,7 +105,8 @@ func (k *Keyring) snapshotKeys() *Keyring {
 	return s
 }
 
-// Seal encrypts plain with the first key other than Plaintext, which must exist, and appends nonce and ciphertext to dst.
+// Seal encrypts plain with the first key other than Plaintext, which must exist, and appends nonce and ciphertext to
+// dst.
 func (k *Keyring) Seal(dst, plain, additional []byte) []byte {
 	keys := *k.keys.Load()
 	return keys[slices.IndexFunc(keys, cipherKey.isCipher)].aead.Seal(dst, nil, plain, additional)
@@ -134,8 +135,8 @@ func (k *Keyring) Open(sealed, additional []byte) ([]byte, bool) {
 // Apply performs a key operation. All operations are idempotent.
 func (k *Keyring) Apply(op KeyOp, key []byte) error { return k.applyKeyOp(op, key, true) }
 
-// ApplyUntrusted is Apply for a request that was not encrypted with a key of the ring. If the ring has secret keys, such a
-// request changes it only if it names one of them.
+// ApplyUntrusted is Apply for a request that was not encrypted with a key of the ring. If the ring has secret keys,
+// such a request changes it only if it names one of them.
 func (k *Keyring) ApplyUntrusted(op KeyOp, key []byte) error { return k.applyKeyOp(op, key, false) }
 
 func (k *Keyring) applyKeyOp(op KeyOp, key []byte, trusted bool) error {

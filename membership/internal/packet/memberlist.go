@@ -8,8 +8,8 @@ import (
 	"github.com/hashicorp/go-msgpack/v2/codec"
 )
 
-// The types of the memberlist messages that we read or create. Their numbers and fields are part of memberlist's protocol.
-// If they changed anyway, suspicions would no longer be reported, and Close would take as long as a probe.
+// The types of the memberlist messages that we read or create. Their numbers and fields are part of memberlist's
+// protocol. If they changed anyway, suspicions would no longer be reported, and Close would take as long as a probe.
 const (
 	PingMsg     = 0
 	AckMsg      = 2
@@ -66,8 +66,8 @@ func visitMessage(p []byte, want func(byte) bool, f func(byte, MemberlistMessage
 	}
 }
 
-// decodeMsgpackFields reads a msgpack map from strings to numbers and strings, the only shape in memberlist's packets. It
-// runs on every outgoing packet, and takes a tenth of the time of the general codec.
+// decodeMsgpackFields reads a msgpack map from strings to numbers and strings, the only shape in memberlist's packets.
+// It runs on every outgoing packet, and takes a tenth of the time of the general codec.
 func decodeMsgpackFields(b []byte) (m MemberlistMessage, ok bool) {
 	if len(b) == 0 || b[0]&0xf0 != 0x80 {
 		return m, false

@@ -9,7 +9,8 @@ import (
 )
 
 func alive(meta int) []byte {
-	return EncodeAlive("node-1~0123456789abcdef", netip.MustParseAddr("10.0.0.1").AsSlice(), 7946, make([]byte, meta), [6]byte{1, 5, 2, 0, 5, 4})
+	return EncodeAlive("node-1~0123456789abcdef", netip.MustParseAddr("10.0.0.1").AsSlice(), 7946, make([]byte, meta),
+		[6]byte{1, 5, 2, 0, 5, 4})
 }
 
 // Our parser reads the same fields from a message as memberlist's msgpack codec.
@@ -37,7 +38,9 @@ func FuzzMsgpackFields(f *testing.F) {
 
 func TestCompoundMessage(t *testing.T) {
 	seen := 0
-	ForEachMessage(append([]byte{compoundMsg, 1, 0, byte(len(alive(40)))}, alive(40)...), func(kind byte) bool { return kind == AliveMsg }, func(_ byte, m MemberlistMessage) {
+	ForEachMessage(append([]byte{compoundMsg, 1, 0, byte(len(alive(40)))}, alive(40)...), func(kind byte) bool {
+		return kind == AliveMsg
+	}, func(_ byte, m MemberlistMessage) {
 		seen++
 		if m != (MemberlistMessage{Incarnation: 1, Node: "node-1~0123456789abcdef"}) {
 			t.Errorf("%+v", m)

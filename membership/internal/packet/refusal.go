@@ -16,8 +16,8 @@ var (
 	ErrNoIdentity   = errors.New("membership: only one side uses TLS")
 )
 
-// Refusal is the reason why a server refuses a stream, worded for the client. Its values are part of the wire format. The
-// two sides share no key, so it is not authenticated: it explains a failure, and must decide nothing.
+// Refusal is the reason why a server refuses a stream, worded for the client. Its values are part of the wire format.
+// The two sides share no key, so it is not authenticated: it explains a failure, and must decide nothing.
 type Refusal uint8
 
 // The refusals.
@@ -53,8 +53,8 @@ func (r Refusal) DropReason() DropReason { return refusals[r].reason }
 // refusalPrefix starts with a byte that starts no frame, memberlist message or TLS record.
 const refusalPrefix = "\xffrefused"
 
-// Send writes the refusal, and waits briefly for the client to hang up: closing a connection with unread data resets it,
-// which can destroy the refusal.
+// Send writes the refusal, and waits briefly for the client to hang up: closing a connection with unread data resets
+// it, which can destroy the refusal.
 func (r Refusal) Send(c net.Conn) {
 	_ = c.SetDeadline(time.Now().Add(time.Second)) // an error shows at the write
 	if _, err := c.Write(append([]byte(refusalPrefix), byte(r))); err == nil {
@@ -62,8 +62,8 @@ func (r Refusal) Send(c net.Conn) {
 	}
 }
 
-// DetectRefusal wraps the client's end of a KindGossip stream. If the server refuses it, the first Read calls refused and
-// returns the Refusal.
+// DetectRefusal wraps the client's end of a KindGossip stream. If the server refuses it, the first Read calls refused
+// and returns the Refusal.
 func DetectRefusal(c net.Conn, refused func(Refusal)) net.Conn {
 	return &refusableConn{Conn: c, refused: refused}
 }

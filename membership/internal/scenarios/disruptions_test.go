@@ -39,7 +39,8 @@ func (w *world) rotateKeys() {
 			if err == nil {
 				break
 			}
-			if missing := (*membership.MissingError)(nil); !errors.As(err, &missing) || time.Since(begin) > 10*time.Minute {
+			missing := (*membership.MissingError)(nil)
+			if !errors.As(err, &missing) || time.Since(begin) > 10*time.Minute {
 				w.t.Fatalf("%s: %v", what, err)
 			}
 			if victim.run == nil && time.Since(begin) > 5*time.Second {
@@ -57,7 +58,8 @@ func (w *world) rotateKeys() {
 		step("use", operator.run.UseKey, fresh)
 		w.keys = [][]byte{fresh, old}
 		step("remove", func(ctx context.Context, old []byte) error {
-			return errors.Join(operator.run.AddKey(ctx, fresh), operator.run.UseKey(ctx, fresh), operator.run.RemoveKey(ctx, old))
+			return errors.Join(operator.run.AddKey(ctx, fresh), operator.run.UseKey(ctx, fresh),
+				operator.run.RemoveKey(ctx, old))
 		}, old)
 		w.keys = [][]byte{fresh}
 	}
@@ -69,8 +71,12 @@ func (w *world) runOtherCluster() {
 	for i, n := range w.nodes {
 		h := w.net.Host(fmt.Sprint("stranger", i))
 		m, err := membership.Open(membership.Config{
-			Name: n.name, Cluster: "elsewhere", Listen: h.Addr().String() + port, Network: h, RejoinInterval: time.Second,
-			Seeds: []string{w.addr(w.nodes[0]), w.addr(n), w.net.Host("stranger0").Addr().String() + port},
+			Name:           n.name,
+			Cluster:        "elsewhere",
+			Listen:         h.Addr().String() + port,
+			Network:        h,
+			RejoinInterval: time.Second,
+			Seeds:          []string{w.addr(w.nodes[0]), w.addr(n), w.net.Host("stranger0").Addr().String() + port},
 		})
 		if err != nil {
 			w.t.Fatal(err)
@@ -81,7 +87,8 @@ func (w *world) runOtherCluster() {
 	w.changeAttributes()
 	for _, m := range all {
 		for _, x := range m.All() {
-			if own := slices.ContainsFunc(all, func(o *membership.Members) bool { return o.Addr() == x.Addr }); !own || len(m.All()) != len(all) {
+			own := slices.ContainsFunc(all, func(o *membership.Members) bool { return o.Addr() == x.Addr })
+			if !own || len(m.All()) != len(all) {
 				w.t.Errorf("a stranger sees %+v", m.All())
 			}
 		}
@@ -92,8 +99,8 @@ func (w *world) runOtherCluster() {
 	}
 }
 
-// damageDirs restarts members with corrupted files. Some have no seeds, so the other members must reconnect to them, which
-// would not happen if they had left.
+// damageDirs restarts members with corrupted files. Some have no seeds, so the other members must reconnect to them,
+// which would not happen if they had left.
 func (w *world) damageDirs() {
 	w.wait(15*time.Second, 20*time.Second) // until they have saved their peers
 	for _, n := range w.randomNodes(len(w.nodes) - 1) {
@@ -119,7 +126,9 @@ func (w *world) damageDirs() {
 			}
 			b[i] ^= 1 << w.rng.IntN(8)
 		case 3:
-			b = []byte(`{"version":1,"cluster":"test","addrs":["10.77.0.200:1","255.255.255.255:65535","[::]:1","","x"]}`)
+			b = []byte(
+				`{"version":1,"cluster":"test","addrs":["10.77.0.200:1","255.255.255.255:65535","[::]:1","","x"]}`,
+			)
 		case 4:
 			b = []byte(`{"version":1,"cluster":"test","addrs":["10.77.0.200:1","255.255.255.255:65535","[::]:1"]}`)
 		}
@@ -157,7 +166,9 @@ func (w *world) closeAnytime() {
 				return nil
 			},
 			func(m *membership.Members) error {
-				return m.Set(func(a *membership.Attributes) { a.Annotations = map[string]string{"a": strings.Repeat("x", 5000)} })
+				return m.Set(func(a *membership.Attributes) {
+					a.Annotations = map[string]string{"a": strings.Repeat("x", 5000)}
+				})
 			},
 			func(m *membership.Members) error { return m.Leave(ctx) },
 			func(m *membership.Members) error { return m.Shutdown(ctx) },

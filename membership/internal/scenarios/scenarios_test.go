@@ -38,8 +38,13 @@ var scenarios = []scenario{
 	{name: "loss of 30 percent", long: true, nodes: 6, link: lossy(0.3), do: (*world).changeAttributes, noFalseFailures: true},
 	{name: "loss of 60 percent", nodes: 6, link: lossy(0.6), do: (*world).changeAttributes, convergeWithin: damped},
 	{name: "duplication", nodes: 6, link: memnet.Link{Latency: lan.Latency, Duplicate: 0.6}, do: (*world).changeAttributes, noFalseFailures: true},
-	{name: "reordering", nodes: 6, link: memnet.Link{Latency: 20 * time.Millisecond, Jitter: 50 * time.Millisecond, Reorder: 0.6},
-		do: (*world).changeAttributes, noFalseFailures: true},
+	{
+		name:            "reordering",
+		nodes:           6,
+		link:            memnet.Link{Latency: 20 * time.Millisecond, Jitter: 50 * time.Millisecond, Reorder: 0.6},
+		do:              (*world).changeAttributes,
+		noFalseFailures: true,
+	},
 	{name: "latency of 1 s", long: true, nodes: 6, link: memnet.Link{Latency: time.Second}, do: (*world).changeAttributes, convergeWithin: damped},
 	{name: "latency of 1 s, WAN", nodes: 6, link: memnet.Link{Latency: time.Second},
 		do: (*world).changeAttributes, preset: membership.WAN, noFalseFailures: true, convergeWithin: time.Minute},
@@ -82,14 +87,19 @@ func TestScenarios(t *testing.T) {
 // changeAttributes is the workload of scenarios that have only network faults.
 func (w *world) changeAttributes() { w.wait(30*time.Second, 2*time.Minute) }
 
-// coldStart starts members in random order within a few seconds. Their seeds are the first member and a nonexistent host.
+// coldStart starts members in random order within a few seconds. Their seeds are the first member and a nonexistent
+// host.
 func (w *world) coldStart() {
 	for i := range 3 + w.rng.IntN(8) {
 		w.add(fmt.Sprint("n", i))
 	}
 	for _, n := range w.randomNodes(len(w.nodes)) {
 		w.open(n, func(cfg *membership.Config) {
-			cfg.Seeds = []string{w.addr(w.nodes[0]), w.addr(w.randomNodes(1)[0]), w.net.Host("nobody").Addr().String() + port}
+			cfg.Seeds = []string{
+				w.addr(w.nodes[0]),
+				w.addr(w.randomNodes(1)[0]),
+				w.net.Host("nobody").Addr().String() + port,
+			}
 		})
 		time.Sleep(randomDuration(w.rng, time.Second))
 	}
@@ -210,7 +220,12 @@ func (w *world) crashHalf() {
 // combineFaults injects several of the faults above, with no time to recover in between.
 func (w *world) combineFaults() {
 	all := []func(*world){
-		(*world).split, (*world).oneWay, (*world).bridge, (*world).pause, (*world).swapAddresses, (*world).rollingRestart,
+		(*world).split,
+		(*world).oneWay,
+		(*world).bridge,
+		(*world).pause,
+		(*world).swapAddresses,
+		(*world).rollingRestart,
 		func(w *world) {
 			w.crashHalf()
 			for _, n := range w.nodes {

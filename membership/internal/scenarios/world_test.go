@@ -63,7 +63,12 @@ func (s scenario) play(t *testing.T, seed uint64) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		leak.Check(t)
-		w := &world{t: t, rng: rand.New(rand.NewPCG(seed, 1)), net: memnet.New(memnet.Config{Seed: seed, Link: lan}), start: time.Now()}
+		w := &world{
+			t:     t,
+			rng:   rand.New(rand.NewPCG(seed, 1)),
+			net:   memnet.New(memnet.Config{Seed: seed, Link: lan}),
+			start: time.Now(),
+		}
 		if s.encrypted {
 			w.keys = [][]byte{key(0)}
 		}
@@ -113,14 +118,16 @@ func (s scenario) play(t *testing.T, seed uint64) {
 func (w *world) note(format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.history = append(w.history, fmt.Sprintf("%10v %s", time.Since(w.start).Round(time.Millisecond), fmt.Sprintf(format, args...)))
+	w.history = append(w.history,
+		fmt.Sprintf("%10v %s", time.Since(w.start).Round(time.Millisecond), fmt.Sprintf(format, args...)))
 }
 
 // dumpHistory prints the end of the history and writes the full history to a file.
 func (w *world) dumpHistory(seed uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	path := filepath.Join(os.TempDir(), "membership-"+strings.NewReplacer("/", "-", "=", "-").Replace(w.t.Name())+".txt")
+	path := filepath.Join(os.TempDir(),
+		"membership-"+strings.NewReplacer("/", "-", "=", "-").Replace(w.t.Name())+".txt")
 	if err := os.WriteFile(path, []byte(strings.Join(w.history, "\n")+"\n"), 0o644); err != nil {
 		path = err.Error()
 	}
@@ -242,7 +249,8 @@ func (w *world) wait(low, high time.Duration) {
 		if up := w.up(); len(up) > 0 {
 			err := up[w.rng.IntN(len(up))].run.Set(func(a *membership.Attributes) {
 				a.Labels = clusterparts.Labels{"now": fmt.Sprint(time.Since(w.start).Milliseconds())}
-				a.Annotations = map[string]string{"text": strings.Repeat("x", w.rng.IntN(2000))} // large values must be fetched
+				// Large values must be fetched.
+				a.Annotations = map[string]string{"text": strings.Repeat("x", w.rng.IntN(2000))}
 			})
 			if err != nil {
 				w.t.Errorf("Set: %v", err)
@@ -252,8 +260,8 @@ func (w *world) wait(low, high time.Duration) {
 	}
 }
 
-// shortened cuts waits of a minute or more to a third if the scale is below 1, and then all waits to a sixth under the race
-// detector.
+// shortened cuts waits of a minute or more to a third if the scale is below 1, and then all waits to a sixth under the
+// race detector.
 func shortened(d time.Duration) time.Duration {
 	if scale.Factor() < 1 && d >= time.Minute {
 		d /= 3
@@ -285,8 +293,8 @@ func (w *world) awaitConvergence(limit time.Duration) time.Duration {
 	}
 }
 
-// findDivergence describes an error in a live member's view, or returns "" if there is none. A member need not know members
-// that went down before it started.
+// findDivergence describes an error in a live member's view, or returns "" if there is none. A member need not know
+// members that went down before it started.
 func (w *world) findDivergence() string {
 	live := map[string]membership.Member{}
 	for _, n := range w.up() {
@@ -320,7 +328,8 @@ func (w *world) findDivergence() string {
 }
 
 func brief(x membership.Member) string {
-	return fmt.Sprintf("%s %v, boot %s at %v, revision %d, stale %v", x.Name, x.State, x.Boot, x.Addr, x.Revision, x.Stale)
+	return fmt.Sprintf("%s %v, boot %s at %v, revision %d, stale %v",
+		x.Name, x.State, x.Boot, x.Addr, x.Revision, x.Stale)
 }
 
 // same reports whether two views of a member agree.

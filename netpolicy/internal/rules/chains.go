@@ -25,24 +25,30 @@ const (
 
 // Chains returns the table's chains. They do not depend on the policies.
 //
-// The forward hook sees traffic from and to pods, and the input hook their egress to the node itself. The node's traffic to
-// its pods passes the output hook, which has no rules: a node always reaches its pods, and no pod can impersonate it,
-// because a pod's packets never pass that hook.
+// The forward hook sees traffic from and to pods, and the input hook their egress to the node itself. The node's
+// traffic to its pods passes the output hook, which has no rules: a node always reaches its pods, and no pod can
+// impersonate it, because a pod's packets never pass that hook.
 //
-// Most packets belong to an established connection and leave at the first rule. The next rules branch by family, so that a
-// new connection meets only relevant rules. Every expression costs time, and a connect pays for two packets.
+// Most packets belong to an established connection and leave at the first rule. The next rules branch by family, so
+// that a new connection meets only relevant rules. Every expression costs time, and a connect pays for two packets.
 func Chains(t Target, check SourceCheck) []nft.Chain {
 	var all, regular []nft.Chain
 	established := nft.MatchCtBits(nft.CtState, nft.StateEstablished|nft.StateRelated)
 	base := func(name string, hook nft.Hook) {
 		regular = append(regular, establishedChain(name, hook, t))
-		all = append(all, nft.Chain{Name: name, Type: nft.Filter, Hook: hook, Priority: nft.PriorityPolicy, Rules: []nft.Rule{
-			// Accepted connections, their replies, and related ICMP errors.
-			{ID: "live", Exprs: append(nft.Concat(established, nft.MatchNoCtBits(nft.CtMark, nft.MarkPolicyRevoked)), nft.Accept)},
-			{ID: "established", Exprs: appendExprs(established, nft.Goto(name+"-established"))},
-			{ID: "4", Exprs: appendExprs(nft.IPv4.Match(), nft.Goto(name+"4"))},
-			{ID: "6", Exprs: []nft.Expr{nft.Goto(name + "6")}},
-		}})
+		all = append(all, nft.Chain{
+			Name:     name,
+			Type:     nft.Filter,
+			Hook:     hook,
+			Priority: nft.PriorityPolicy,
+			Rules: []nft.Rule{
+				// Accepted connections, their replies, and related ICMP errors.
+				{ID: "live", Exprs: append(nft.Concat(established, nft.MatchNoCtBits(nft.CtMark, nft.MarkPolicyRevoked)), nft.Accept)},
+				{ID: "established", Exprs: appendExprs(established, nft.Goto(name+"-established"))},
+				{ID: "4", Exprs: appendExprs(nft.IPv4.Match(), nft.Goto(name+"4"))},
+				{ID: "6", Exprs: []nft.Expr{nft.Goto(name + "6")}},
+			},
+		})
 	}
 	if t.InsidePods() {
 		base(ChainOutput, nft.Output)
@@ -75,15 +81,19 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 			attempts = slices.Insert(attempts, 1, f.fastPathRule())
 		}
 		forward.Rules, input.Rules = append(forward.Rules, attempts...), append(input.Rules, attemptRules(t, out)...)
-		known := []nft.Chain{forward, input,
-			unknownAddrChain(chainSource, f, f.SrcAddr, nft.SrcAddrType, t), unknownAddrChain(chainDest, f, f.DstAddr, nft.DstAddrType, t)}
+		known := []nft.Chain{
+			forward,
+			input,
+			unknownAddrChain(chainSource, f, f.SrcAddr, nft.SrcAddrType, t),
+			unknownAddrChain(chainDest, f, f.DstAddr, nft.DstAddrType, t),
+		}
 		regular = append(regular, f.withMatch(nft.Concat(known, egress, ingress))...)
 	}
 	return append(all, regular...)
 }
 
-// earlyFastPathRule is IPv4's fastPathRule as an attempt of its own, for the base chain. It may precede the checks of PodPrefixes,
-// because it accepts only addresses that have an identity.
+// earlyFastPathRule is IPv4's fastPathRule as an attempt of its own, for the base chain. It may precede the checks of
+// PodPrefixes, because it accepts only addresses that have an identity.
 func earlyFastPathRule(check SourceCheck) nft.Rule {
 	r := family{nft.IPv4, check}.fastPathRule()
 	isNew := []nft.Expr{nft.LoadCt(nft.CtState, nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U32(nft.StateNew))}
@@ -91,13 +101,16 @@ func earlyFastPathRule(check SourceCheck) nft.Rule {
 	return r
 }
 
-// withMatch prepends a match of the family to each rule that loads an address. The family is already known there, but nft lists
-// each rule on its own, and could not load its listing otherwise.
+// withMatch prepends a match of the family to each rule that loads an address. The family is already known there, but
+// nft lists each rule on its own, and could not load its listing otherwise.
 func (f family) withMatch(chains []nft.Chain) []nft.Chain {
 	for i := range chains {
 		rules := slices.Clone(chains[i].Rules)
 		for j, r := range rules {
-			if slices.ContainsFunc(r.Exprs, func(e nft.Expr) bool { p, ok := e.(*nft.Payload); return ok && p.Base == nft.NetworkHeader }) {
+			if slices.ContainsFunc(r.Exprs, func(e nft.Expr) bool {
+				p, ok := e.(*nft.Payload)
+				return ok && p.Base == nft.NetworkHeader
+			}) {
 				rules[j].Exprs = nft.Concat(f.Match(), r.Exprs)
 			}
 		}
@@ -106,11 +119,12 @@ func (f family) withMatch(chains []nft.Chain) []nft.Chain {
 	return chains
 }
 
-// maxAttempts limits how often a packet is evaluated if the table changes each time. An attempt takes a microsecond or two.
+// maxAttempts limits how often a packet is evaluated if the table changes each time. An attempt takes a microsecond or
+// two.
 const maxAttempts = 4
 
-// attemptRules evaluate a packet by the given rules, and repeat that if the table changed meanwhile: a mix of old and new lookups
-// could give a verdict that neither the old nor the new policies give.
+// attemptRules evaluate a packet by the given rules, and repeat that if the table changed meanwhile: a mix of old and
+// new lookups could give a verdict that neither the old nor the new policies give.
 func attemptRules(t Target, directions ...nft.Rule) (rules []nft.Rule) {
 	for i := range maxAttempts {
 		id := "-" + strconv.Itoa(i+1)
@@ -129,8 +143,8 @@ func attemptRules(t Target, directions ...nft.Rule) (rules []nft.Rule) {
 // finishAttempt matches if the table has not changed during the attempt, and resets the packet's priority.
 var finishAttempt = appendExprs(nft.MatchSameEpoch(SetEpoch, nft.R0), nft.SetMeta(nft.Priority, nft.R0))
 
-// denyUnlessChanged goes to a chain that denies, unless the table has changed during the attempt. Such a packet returns at the
-// end of its chain, and attemptRules evaluate it again.
+// denyUnlessChanged goes to a chain that denies, unless the table has changed during the attempt. Such a packet returns
+// at the end of its chain, and attemptRules evaluate it again.
 func denyUnlessChanged(chain string) []nft.Expr {
 	return appendExprs(nft.MatchSameEpoch(SetEpoch, nft.R0), nft.Goto(chain))
 }
@@ -140,12 +154,15 @@ func appendExprs(list []nft.Expr, more ...nft.Expr) []nft.Expr {
 	return append(list[:len(list):len(list)], more...)
 }
 
-// establishedChain returns the chain for established connections that are revoked. It ends them at their next packet, except
-// for replies to the node itself, which always reaches its pods.
+// establishedChain returns the chain for established connections that are revoked. It ends them at their next packet,
+// except for replies to the node itself, which always reaches its pods.
 func establishedChain(name string, hook nft.Hook, t Target) nft.Chain {
 	c := nft.Chain{Name: name + "-established"}
 	if hook == nft.Input && !t.InsidePods() {
-		c.Rules = append(c.Rules, nft.Rule{ID: "answer", Exprs: []nft.Expr{nft.LoadCt(nft.CtDirection, nft.R0), nft.Compare(nft.Eq, nft.R0, "\x01"), nft.Accept}})
+		c.Rules = append(c.Rules, nft.Rule{
+			ID:    "answer",
+			Exprs: []nft.Expr{nft.LoadCt(nft.CtDirection, nft.R0), nft.Compare(nft.Eq, nft.R0, "\x01"), nft.Accept},
+		})
 	}
 	if t.DryRun {
 		c.Rules = append(c.Rules, nft.Rule{ID: nft.RevokedRuleID, Exprs: []nft.Expr{nft.Count, nft.Accept}})
@@ -165,12 +182,16 @@ var acceptDiscovery = acceptICMPv6("discovery", 133, 137)
 func acceptICMPv6(id string, first, last byte) nft.Rule {
 	return nft.Rule{ID: id, Exprs: append(nft.MatchProto(nft.ProtoICMPv6),
 		nft.LoadPayload(nft.TransportHeader, 0, 1, nft.R0),
-		nft.Compare(nft.Ge, nft.R0, string([]byte{first})), nft.Compare(nft.Le, nft.R0, string([]byte{last})), nft.Accept)}
+		nft.Compare(nft.Ge, nft.R0, string([]byte{first})), nft.Compare(nft.Le, nft.R0, string([]byte{last})),
+		nft.Accept)}
 }
 
 // podPrefixRule sends packets with an address in PodPrefixes to the chain that checks that a pod has it.
 func (f family) podPrefixRule(chain string, addr func(nft.Reg) nft.Expr) nft.Rule {
-	return nft.Rule{ID: chain + f.Suffix, Exprs: []nft.Expr{addr(rAddr), nft.InSet(SetPods+f.Suffix, rAddr), nft.Jump(chain + f.Suffix)}}
+	return nft.Rule{
+		ID:    chain + f.Suffix,
+		Exprs: []nft.Expr{addr(rAddr), nft.InSet(SetPods+f.Suffix, rAddr), nft.Jump(chain + f.Suffix)},
+	}
 }
 
 // unknownAddrChain drops packets from or to an address in PodPrefixes that belongs neither to a pod nor to this host.

@@ -17,8 +17,14 @@ const (
 )
 
 // LogPrefixes maps the nflog prefix of a denied packet to its direction, or to nil if no policy denied it.
-var LogPrefixes = map[string][]Direction{directionName(Ingress): {Ingress}, directionName(Egress): {Egress}, ruleUnknown: nil, LogSpoofed: nil,
-	directionName(Ingress) + LogLimited: {Ingress}, directionName(Egress) + LogLimited: {Egress}}
+var LogPrefixes = map[string][]Direction{
+	directionName(Ingress):              {Ingress},
+	directionName(Egress):               {Egress},
+	ruleUnknown:                         nil,
+	LogSpoofed:                          nil,
+	directionName(Ingress) + LogLimited: {Ingress},
+	directionName(Egress) + LogLimited:  {Egress},
+}
 
 // LogSpoofed is the log prefix for a spoofed source. LogLimited ends the prefix for packets above a rate limit.
 const (

@@ -7,7 +7,8 @@ import (
 // Enforcement inside the network namespace of one or a few pods: the output hook evaluates egress and the input hook
 // ingress. Everything else works as on a node that forwards for its pods.
 
-// insidePodChains returns the family's output and input chains, and the chain that drops packets of addresses that no pod has.
+// insidePodChains returns the family's output and input chains, and the chain that drops packets of addresses that no
+// pod has.
 func (f family) insidePodChains(out, in nft.Rule, t Target) []nft.Chain {
 	const stranger = "stranger"
 	// The output hook still reports the interface from before the destination was translated.
@@ -28,7 +29,10 @@ func (f family) insidePodChains(out, in nft.Rule, t Target) []nft.Chain {
 		c.Rules = append(c.Rules, nft.Rule{ID: stranger, Exprs: []nft.Expr{own(rAddr), own(rAddr + f.Words),
 			nft.NotInSet(SetSelf+f.Suffix, rAddr), nft.Jump(stranger + f.Suffix)}})
 		if d == Ingress {
-			c.Rules = append(c.Rules, nft.Rule{ID: SetNode, Exprs: []nft.Expr{f.SrcAddr(rAddr), nft.InSet(SetNode+f.Suffix, rAddr), nft.Accept}})
+			c.Rules = append(c.Rules, nft.Rule{
+				ID:    SetNode,
+				Exprs: []nft.Expr{f.SrcAddr(rAddr), nft.InSet(SetNode+f.Suffix, rAddr), nft.Accept},
+			})
 		}
 		c.Rules = append(c.Rules, attemptRules(t, evaluate)...)
 		return c
@@ -40,7 +44,8 @@ func (f family) insidePodChains(out, in nft.Rule, t Target) []nft.Chain {
 	}
 }
 
-// acceptMLD accept multicast listener discovery (RFC 2710, 3810). Behind a snooping bridge, neighbour discovery needs it.
+// acceptMLD accept multicast listener discovery (RFC 2710, 3810). Behind a snooping bridge, neighbour discovery needs
+// it.
 var acceptMLD = []nft.Rule{acceptICMPv6("listeners", 130, 132), acceptICMPv6("listeners-2", 143, 143)}
 
 // acceptReset accepts the TCP reset that ends a revoked flow: inside a pod, that packet passes through these rules too.

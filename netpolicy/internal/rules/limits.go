@@ -4,9 +4,10 @@ import (
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
 
-// Rate-limited policy rules. Ports that only such rules allow are not in SetPairs. They are looked up after nothing else has
-// accepted the packet, so other flows pay nothing. Identity and class select a list of limited ports; list, protocol and
-// port select a token bucket, one per policy rule; and the bucket's element in SetRates matches at the rule's rate.
+// Rate-limited policy rules. Ports that only such rules allow are not in SetPairs. They are looked up after nothing
+// else has accepted the packet, so other flows pay nothing. Identity and class select a list of limited ports; list,
+// protocol and port select a token bucket, one per policy rule; and the bucket's element in SetRates matches at the
+// rule's rate.
 
 // The sets for rate limits.
 const (
@@ -26,9 +27,11 @@ func limitSets() []nft.Set {
 	}
 }
 
-// rateLimitRules accept packets within a rate limit, and send the excess to the chain over. loadKey loads identity and class.
+// rateLimitRules accept packets within a rate limit, and send the excess to the chain over. loadKey loads identity and
+// class.
 func rateLimitRules(loadKey []nft.Expr, id, over string) []nft.Rule {
-	bucket := nft.Concat(loadKey, nft.MapGetIntoKey(SetLimited, rIdent, rPorts), []nft.Expr{nft.LoadMeta(nft.L4Proto, rProto), nft.DstPort(rPort)},
+	bucket := nft.Concat(loadKey, nft.MapGetIntoKey(SetLimited, rIdent, rPorts),
+		[]nft.Expr{nft.LoadMeta(nft.L4Proto, rProto), nft.DstPort(rPort)},
 		nft.MapGetIntoKey(SetBuckets, rPorts, rClass))
 	return []nft.Rule{
 		{ID: ruleAllowed + id + "-within", Exprs: appendExprs(bucket, nft.InSet(SetRates, rClass), nft.Count, nft.Return)},

@@ -4,17 +4,18 @@ import "github.com/clusterparts/clusterparts/internal/nft"
 
 // The names of the sets. Sets of addresses exist once per family, with the suffix 4 or 6. See also ClassSet.
 const (
-	SetIdentity    = "identity" // address of a pod, node or domain name -> EgressRestricted or 0, identity
-	SetBlock       = "block"    // address range -> identity, by the IP blocks that contain it
-	SetSelf        = "self"     // the address of a local pod, twice
-	SetPods        = "pods"     // PodPrefixes
-	SetNode        = "node"     // the node's addresses, when enforcing inside a pod
-	SetPairs       = "pairs"    // identity, class -> 0, set of allowed ports
-	SetTiers       = "tiers"    // the same for Admin and Baseline -> set of ports passed to the next tier, set of allowed ports
-	SetTierMatches = "spoken"   // the keys of SetTiers, except where AnyIdentity is passed to the next tier
-	SetPorts       = "ports"    // set of ports, protocol, port
-	SetRanges      = "ranges"   // the same with port ranges
-	SetEpoch       = "turns"    // see attemptRules
+	SetIdentity = "identity" // address of a pod, node or domain name -> EgressRestricted or 0, identity
+	SetBlock    = "block"    // address range -> identity, by the IP blocks that contain it
+	SetSelf     = "self"     // the address of a local pod, twice
+	SetPods     = "pods"     // PodPrefixes
+	SetNode     = "node"     // the node's addresses, when enforcing inside a pod
+	SetPairs    = "pairs"    // identity, class -> 0, set of allowed ports
+	// The same for Admin and Baseline -> set of ports passed to the next tier, set of allowed ports.
+	SetTiers       = "tiers"
+	SetTierMatches = "spoken" // the keys of SetTiers, except where AnyIdentity is passed to the next tier
+	SetPorts       = "ports"  // set of ports, protocol, port
+	SetRanges      = "ranges" // the same with port ranges
+	SetEpoch       = "turns"  // see attemptRules
 
 	// SetDenied holds the classes. Its element counters count denied packets.
 	SetDenied = "denied"
@@ -53,7 +54,12 @@ func Sets() []nft.Set {
 			nft.Set{Name: SetNode + f.Suffix, Key: addr})
 		for d := range Directions {
 			for t := range Tiers {
-				sets = append(sets, nft.Set{Name: ClassSet(d, t) + f.Suffix, Key: addr, Data: data, Presized: t == Standard})
+				sets = append(sets, nft.Set{
+					Name:     ClassSet(d, t) + f.Suffix,
+					Key:      addr,
+					Data:     data,
+					Presized: t == Standard,
+				})
 			}
 		}
 	}
@@ -62,7 +68,12 @@ func Sets() []nft.Set {
 		nft.Set{Name: SetTiers, Key: key, Data: data},
 		nft.Set{Name: SetTierMatches, Key: key},
 		nft.Set{Name: SetPorts, Key: []nft.Type{nft.TypeMark, nft.TypeProto, nft.TypePort}, Presized: true},
-		nft.Set{Name: SetRanges, Key: []nft.Type{nft.TypeMark, nft.TypeProto, nft.TypePort}, Interval: true, AddFirst: true},
+		nft.Set{
+			Name:     SetRanges,
+			Key:      []nft.Type{nft.TypeMark, nft.TypeProto, nft.TypePort},
+			Interval: true,
+			AddFirst: true,
+		},
 		nft.Set{Name: SetDenied, Key: mark, Counter: true},
 		nft.EpochMap(SetEpoch))
 }

@@ -17,9 +17,9 @@ const (
 	Directions                  // how many there are
 )
 
-// Tier is a level of policies; tiers are evaluated in order. In Admin and Baseline the first matching rule decides, ordered
-// by priority, policy key and position. In Standard any matching rule allows, and a pod that a policy selects is isolated.
-// An isolated pod never reaches Baseline.
+// Tier is a level of policies; tiers are evaluated in order. In Admin and Baseline the first matching rule decides,
+// ordered by priority, policy key and position. In Standard any matching rule allows, and a pod that a policy selects
+// is isolated. An isolated pod never reaches Baseline.
 type Tier uint8
 
 // The tiers.

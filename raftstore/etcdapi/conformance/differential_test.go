@@ -38,11 +38,18 @@ type pair struct {
 func startPair(t *testing.T, seed uint64) *pair {
 	dial := func(addr string) *grpc.ClientConn {
 		// Fixed windows spare the pings by which gRPC would size them.
-		conn := must(grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(1<<20)))
+		conn := must(grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
+			grpc.WithStaticStreamWindowSize(1<<20)))
 		t.Cleanup(func() { conn.Close() })
 		return conn
 	}
-	return &pair{t, requests{rand.New(rand.NewPCG(seed, 0)), 1}, dial(startOurs(t)), dial(startEtcd(t)), map[string]int{}}
+	return &pair{
+		t,
+		requests{rand.New(rand.NewPCG(seed, 0)), 1},
+		dial(startOurs(t)),
+		dial(startEtcd(t)),
+		map[string]int{},
+	}
 }
 
 // sendCall merges the messages of a stream.
@@ -143,8 +150,8 @@ func collectWrites(ops ...*pb.RequestOp) (puts []string, deletions []*pb.DeleteR
 	return puts, deletions
 }
 
-// hasOverlookedOverlap reports whether one operation puts a key that another deletes, by a range without an end or in a later
-// nested transaction.
+// hasOverlookedOverlap reports whether one operation puts a key that another deletes, by a range without an end or in a
+// later nested transaction.
 func hasOverlookedOverlap(ops []*pb.RequestOp) bool {
 	for i, putter := range ops {
 		t := putter.GetRequestTxn()
@@ -195,7 +202,10 @@ func TestLargeValuesAreAnsweredAsByEtcd(t *testing.T) {
 	p, key := startPair(t, 1), []byte("large")
 	for _, size := range []int{1 << 20, 1536<<10 - 100, 1536<<10 + 100, 3 << 20} {
 		put := &pb.PutRequest{Key: key, Value: bytes.Repeat([]byte{byte(size)}, size), PrevKv: true}
-		txn := &pb.TxnRequest{Compare: []*pb.Compare{{Key: key}}, Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: put}}}}
+		txn := &pb.TxnRequest{
+			Compare: []*pb.Compare{{Key: key}},
+			Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: put}}},
+		}
 		p.compareCall(call{"KV/Put", put, &pb.PutResponse{}})
 		p.compareCall(call{"KV/Txn", txn, &pb.TxnResponse{}})
 		p.compareCall(call{"KV/Range", &pb.RangeRequest{Key: key}, &pb.RangeResponse{}})
@@ -205,8 +215,8 @@ func TestLargeValuesAreAnsweredAsByEtcd(t *testing.T) {
 	}
 }
 
-// watchLog is what a stream has said, by watch. How revisions are packed into responses depends on timing, so only a revision
-// that is split shows.
+// watchLog is what a stream has said, by watch. How revisions are packed into responses depends on timing, so only a
+// revision that is split shows.
 type watchLog map[int64][]string
 
 func (log watchLog) addResponse(r *pb.WatchResponse) {
@@ -230,20 +240,27 @@ type watchSession struct {
 	compacted map[int64]bool
 }
 
-// handleResponse cancels a compacted watch, as clientv3 does. etcd counts it as behind until then, and confirms that it has ended a
-// second time.
+// handleResponse cancels a compacted watch, as clientv3 does. etcd counts it as behind until then, and confirms that it
+// has ended a second time.
 func (s *watchSession) handleResponse(r *pb.WatchResponse) {
 	if !s.compacted[r.WatchId] {
 		s.log.addResponse(r)
 	}
 	if r.CompactRevision > 0 {
 		s.compacted[r.WatchId] = true
-		s.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: r.WatchId}}})
+		s.stream.Send(&pb.WatchRequest{
+			RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: r.WatchId}},
+		})
 	}
 }
 
 func openWatchSession(ctx context.Context, conn *grpc.ClientConn) *watchSession {
-	s := &watchSession{must(pb.NewWatchClient(conn).Watch(ctx)), make(chan *pb.WatchResponse, 10_000), watchLog{}, map[int64]bool{}}
+	s := &watchSession{
+		must(pb.NewWatchClient(conn).Watch(ctx)),
+		make(chan *pb.WatchResponse, 10_000),
+		watchLog{},
+		map[int64]bool{},
+	}
 	go func() {
 		defer close(s.responses)
 		for r, err := s.stream.Recv(); err == nil; r, err = s.stream.Recv() {
@@ -265,7 +282,9 @@ func (s *watchSession) awaitProgress(revision int64) {
 			}
 			s.handleResponse(r)
 		case <-tick.C:
-			s.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}})
+			s.stream.Send(&pb.WatchRequest{
+				RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}},
+			})
 		}
 	}
 }
@@ -315,10 +334,15 @@ func (p *pair) compareWatches() {
 	theirs.awaitProgress(p.now)
 	for id := range maps.Keys(theirs.log) {
 		if !slices.Equal(ours.log[id], theirs.log[id]) || len(ours.log) != len(theirs.log) {
-			p.Fatalf("watch %d of %v\nours: %s\netcd: %s", id, created, strings.Join(ours.log[id], "\n"), strings.Join(theirs.log[id], "\n"))
+			p.Fatalf("watch %d of %v\nours: %s\netcd: %s",
+				id, created, strings.Join(ours.log[id], "\n"), strings.Join(theirs.log[id], "\n"))
 		}
 	}
-	p.compareCall(call{"KV/Compact", &pb.CompactionRequest{Revision: p.now - 20, Physical: true}, &pb.CompactionResponse{}})
+	p.compareCall(call{
+		"KV/Compact",
+		&pb.CompactionRequest{Revision: p.now - 20, Physical: true},
+		&pb.CompactionResponse{},
+	})
 }
 
 func TestJSONGatewayAnswersAsEtcds(t *testing.T) {
@@ -337,20 +361,35 @@ func TestJSONGatewayAnswersAsEtcds(t *testing.T) {
 		return answer
 	}
 	for _, c := range [][2]string{
-		{"lease/grant", `{"TTL": 600, "ID": "7"}`}, {"lease/grant", `{"TTL": 600, "ID": 7}`},
-		{"kv/put", `{"key": "YQ==", "value": "MQ==", "lease": "7"}`}, {"kv/put", `{"key": "YQ==", "value": "Mg==", "prevKv": true, "new": 1}`},
-		{"kv/put", ``}, {"kv/put", `{"key": "Yg==", "lease": 8}`},
-		{"kv/range", `{"key": "AA==", "range_end": "AA==", "sort_order": "DESCEND"}`}, {"kv/range", `{"key": "YQ==", "revision": 9}`},
+		{"lease/grant", `{"TTL": 600, "ID": "7"}`},
+		{"lease/grant", `{"TTL": 600, "ID": 7}`},
+		{"kv/put", `{"key": "YQ==", "value": "MQ==", "lease": "7"}`},
+		{"kv/put", `{"key": "YQ==", "value": "Mg==", "prevKv": true, "new": 1}`},
+		{"kv/put", ``},
+		{"kv/put", `{"key": "Yg==", "lease": 8}`},
+		{"kv/range", `{"key": "AA==", "range_end": "AA==", "sort_order": "DESCEND"}`},
+		{"kv/range", `{"key": "YQ==", "revision": 9}`},
 		{"kv/txn", `{"compare": [{"key": "YQ==", "target": "VERSION", "result": "GREATER", "version": 1}], "success": [{"request_put": {"key": "Yw=="}}]}`},
 		{"watch", `{"create_request": {"key": "Yw==", "start_revision": 1}}`},
-		{"lease/keepalive", `{"ID": 7}`}, {"lease/leases", `{}`}, {"kv/lease/timetolive", `{"ID": 8}`}, {"lease/revoke", `{"ID": 7}`},
-		{"kv/deleterange", `{"key": "YQ==", "prev_kv": true}`}, {"kv/compaction", `{"revision": 3}`},
-		{"lease/grant", `{"TTL": 600, "ID": 26}`}, {"lock/lock", `{"name": "bA==", "lease": 26}`}, {"lock/lock", `{"name": "bA==", "lease": 26}`},
-		{"lock/unlock", `{"key": "bC8xYQ=="}`}, {"election/leader", `{"name": "ZQ=="}`}, {"election/resign", `{}`},
-		{"election/campaign", `{"name": "ZQ==", "lease": 26, "value": "MQ=="}`}, {"election/observe", `{"name": "ZQ=="}`},
+		{"lease/keepalive", `{"ID": 7}`},
+		{"lease/leases", `{}`},
+		{"kv/lease/timetolive", `{"ID": 8}`},
+		{"lease/revoke", `{"ID": 7}`},
+		{"kv/deleterange", `{"key": "YQ==", "prev_kv": true}`},
+		{"kv/compaction", `{"revision": 3}`},
+		{"lease/grant", `{"TTL": 600, "ID": 26}`},
+		{"lock/lock", `{"name": "bA==", "lease": 26}`},
+		{"lock/lock", `{"name": "bA==", "lease": 26}`},
+		{"lock/unlock", `{"key": "bC8xYQ=="}`},
+		{"election/leader", `{"name": "ZQ=="}`},
+		{"election/resign", `{}`},
+		{"election/campaign", `{"name": "ZQ==", "lease": 26, "value": "MQ=="}`},
+		{"election/observe", `{"name": "ZQ=="}`},
 		{"election/proclaim", `{"leader": {"key": "ZS8xYQ==", "rev": 8, "lease": 26}, "value": "Mg=="}`},
-		{"election/proclaim", `{"leader": {"key": "ZS8xYQ==", "rev": 7, "lease": 26}}`}, {"election/leader", `{"name": "ZQ=="}`},
-		{"election/resign", `{"leader": {"key": "ZS8xYQ==", "rev": 8, "lease": 26}}`}, {"kv/range", `{"key": "AA==", "range_end": "AA=="}`},
+		{"election/proclaim", `{"leader": {"key": "ZS8xYQ==", "rev": 7, "lease": 26}}`},
+		{"election/leader", `{"name": "ZQ=="}`},
+		{"election/resign", `{"leader": {"key": "ZS8xYQ==", "rev": 8, "lease": 26}}`},
+		{"kv/range", `{"key": "AA==", "range_end": "AA=="}`},
 	} {
 		if got, want := post(ours, c[0], c[1]), post(etcd, c[0], c[1]); got != want {
 			t.Errorf("%s %s\nours: %s\netcd: %s", c[0], c[1], got, want)

@@ -50,7 +50,12 @@ func TestEtcdctl(t *testing.T) {
 	t.Log(expectOutput(t, `version: \S+`, "", etcdctl, "version")[0])
 	c := startProcessCluster(t)
 	arguments := func(line string) []string {
-		return append([]string{"--endpoints", strings.Join(c.endpoints, ","), "--command-timeout=1m", "--dial-timeout=1m"}, strings.Fields(line)...)
+		return append([]string{
+			"--endpoints",
+			strings.Join(c.endpoints, ","),
+			"--command-timeout=1m",
+			"--dial-timeout=1m",
+		}, strings.Fields(line)...)
 	}
 	expect := func(line, pattern string) []string {
 		t.Helper()
@@ -67,12 +72,15 @@ func TestEtcdctl(t *testing.T) {
 	holder.awaitOutput(t, "mutex/")
 	candidate.awaitOutput(t, "first")
 	successor := startProcess(t, etcdctl, arguments("lock mutex --ttl 600 echo taken")...)
-	eventually(t, "the successor waits", func() bool { return must(c.etcd.Get(t.Context(), "mutex/", clientv3.WithPrefix())).Count == 2 })
+	eventually(t, "the successor waits", func() bool {
+		return must(c.etcd.Get(t.Context(), "mutex/", clientv3.WithPrefix())).Count == 2
+	})
 
 	killed, _ := c.findLeader()
 	c.nodes[killed].kill()
 	expect("get a --print-value-only", `^1\n$`)
-	expectOutput(t, `^SUCCESS\n\nOK\n\nb\n2\n$`, "value(\"a\") = \"1\"\n\nput a 3\nget b\n\ndel a\n\n", etcdctl, arguments("txn")...)
+	expectOutput(t, `^SUCCESS\n\nOK\n\nb\n2\n$`, "value(\"a\") = \"1\"\n\nput a 3\nget b\n\ndel a\n\n",
+		etcdctl, arguments("txn")...)
 	watch.awaitOutput(t, "PUT\na\n1\nPUT\na\n1\na\n3\n")
 	expect("get a --rev 2", `^a\n1\n$`)
 	expect("get --from-key a --keys-only --limit 2", `^a\n\nb\n\n$`)
@@ -96,18 +104,21 @@ func TestEtcdctl(t *testing.T) {
 	expect("endpoint health --cluster", `^(.* is healthy.*\n){3}$`)
 	expect("member list", `^(\w+, started, n\d, tcp://\S+, http://\S+, false\n){3}$`)
 	expect("endpoint status", `^(http://\S+, \w+, 3\.7\.3, .*\n){3}$`)
-	if hashes := expect("endpoint hashkv --rev 7", `^\S+, (\d+).*\n\S+, (\d+).*\n\S+, (\d+).*\n$`); hashes[1] != hashes[2] || hashes[2] != hashes[3] {
+	hashes := expect("endpoint hashkv --rev 7", `^\S+, (\d+).*\n\S+, (\d+).*\n\S+, (\d+).*\n$`)
+	if hashes[1] != hashes[2] || hashes[2] != hashes[3] {
 		t.Error(hashes[0])
 	}
 	expect("alarm list", `^$`)
 	expect("defrag", `^(Finished defragmenting .*\n){3}$`)
 	leader, ids := c.findLeader()
 	expect(fmt.Sprintf("move-leader %x", ids[(leader+1)%3]), `^Leadership transferred from \w+ to \w+\n$`)
-	expectOutput(t, `Snapshot saved at`, "", etcdctl, "--endpoints", c.endpoints[0], "snapshot", "save", filepath.Join(c.dir, "snapshot"))
+	expectOutput(t, `Snapshot saved at`,
+		"", etcdctl, "--endpoints", c.endpoints[0], "snapshot", "save", filepath.Join(c.dir, "snapshot"))
 
 	backup := filepath.Join(c.dir, "backup")
 	expectOutput(t, `^revision \d+, 1 keys`, "", buildEtcdkv(), "backup", "-server", c.peers[0], "-file", backup)
-	expectOutput(t, `^revision \d+, 1 keys`, "", buildEtcdkv(), "restore", "-dir", filepath.Join(c.dir, "restored"), "-file", backup)
+	expectOutput(t, `^revision \d+, 1 keys`,
+		"", buildEtcdkv(), "restore", "-dir", filepath.Join(c.dir, "restored"), "-file", backup)
 }
 
 func TestCopyMovesKeysAndLeasesInAndOut(t *testing.T) {
@@ -119,7 +130,8 @@ func TestCopyMovesKeysAndLeasesInAndOut(t *testing.T) {
 	for i := range 6 {
 		var puts []clientv3.Op
 		for j := range 100 {
-			puts = append(puts, clientv3.OpPut(fmt.Sprintf("\x00%d %d", i, j), "\xff", clientv3.WithLease(lease*clientv3.LeaseID(j%2))))
+			puts = append(puts, clientv3.OpPut(fmt.Sprintf("\x00%d %d", i, j),
+				"\xff", clientv3.WithLease(lease*clientv3.LeaseID(j%2))))
 		}
 		must(source.Txn(t.Context()).Then(puts...).Commit())
 	}
@@ -135,7 +147,8 @@ func TestCopyMovesKeysAndLeasesInAndOut(t *testing.T) {
 
 	run := func(pattern string, from, to int, more ...string) {
 		t.Helper()
-		expectOutput(t, pattern, "", buildEtcdkv(), append([]string{"copy", "-from", "http://" + addrs[from], "-to", "http://" + addrs[to]}, more...)...)
+		expectOutput(t, pattern, "", buildEtcdkv(),
+			append([]string{"copy", "-from", "http://" + addrs[from], "-to", "http://" + addrs[to]}, more...)...)
 	}
 	run(`^left out "long.*longer than 4096 bytes\ncopied 601 keys .* 2 leases.*\nnot copied: history.*\n.*\nexit status 3$`, 0, 1)
 	run(`^copied 601 keys .*\nnot copied: .*\n$`, 1, 2)
@@ -168,9 +181,15 @@ func TestCopyReadsFromAnEtcdWithUsers(t *testing.T) {
 	destination := connect(t, to)
 	must(destination.UserChangePassword(ctx, "app", "new"))
 	must(destination.AuthEnable(ctx))
-	app := must(clientv3.New(clientv3.Config{Endpoints: []string{to}, Username: "app", Password: "new", Logger: zap.NewNop()}))
+	app := must(clientv3.New(clientv3.Config{
+		Endpoints: []string{to},
+		Username:  "app",
+		Password:  "new",
+		Logger:    zap.NewNop(),
+	}))
 	defer app.Close()
-	if _, err := app.Put(ctx, "app/a", "2"); !errors.Is(err, rpctypes.ErrPermissionDenied) || must(app.Get(ctx, "app/a")).Count != 1 {
+	_, err := app.Put(ctx, "app/a", "2")
+	if !errors.Is(err, rpctypes.ErrPermissionDenied) || must(app.Get(ctx, "app/a")).Count != 1 {
 		t.Error(err)
 	}
 }

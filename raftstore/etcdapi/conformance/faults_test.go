@@ -37,7 +37,9 @@ type faultyCluster struct {
 }
 
 // underFaults runs the workers until each fault has been injected and healed.
-func underFaults(t *testing.T, seed uint64, isEnough func() bool, workers func(*faultyCluster) []func(context.Context)) {
+func underFaults(
+	t *testing.T, seed uint64, isEnough func() bool, workers func(*faultyCluster) []func(context.Context),
+) {
 	c := &faultyCluster{t: t, rng: rand.New(rand.NewPCG(seed, 0)), servers: map[string]*etcdapi.Server{}}
 	c.Cluster = raftstoretest.New(t, 3, raftstoretest.Seed(int64(seed)),
 		raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.HeartbeatTimeout = 200 * time.Millisecond }))
@@ -82,7 +84,11 @@ func (c *faultyCluster) injectFault(kind int, victim string) {
 
 func (c *faultyCluster) serve(node string) {
 	host, _, _ := net.SplitHostPort(c.Addr(node))
-	server := must(etcdapi.Open(etcdapi.Config{Store: c.Node(node), Network: c.Network(node), Listen: net.JoinHostPort(host, "2379")}))
+	server := must(etcdapi.Open(etcdapi.Config{
+		Store:   c.Node(node),
+		Network: c.Network(node),
+		Listen:  net.JoinHostPort(host, "2379"),
+	}))
 	c.servers[node] = server
 	c.t.Cleanup(func() { server.Close() })
 }
@@ -151,7 +157,9 @@ func throughOwnClient(store *client.Client) wayIn {
 			}
 			return out, err
 		}
-		txn := raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k", Value: []byte(strconv.Itoa(op.value))}}}
+		txn := raftstore.Txn{
+			Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k", Value: []byte(strconv.Itoa(op.value))}},
+		}
 		if op.expected > 0 {
 			txn.If = []raftstore.Cond{{Key: "k", Field: raftstore.Value, Bytes: []byte(strconv.Itoa(op.expected))}}
 		}
@@ -190,14 +198,20 @@ func TestBothWaysInAreLinearizableTogether(t *testing.T) {
 			}
 		}
 		start := func(c *faultyCluster) (workers []func(context.Context)) {
-			own := must(client.Open(client.Config{Servers: []string{c.Addr("n0")}, Network: c.Network("app"), Timeout: 500 * time.Millisecond}))
+			own := must(client.Open(client.Config{
+				Servers: []string{c.Addr("n0")},
+				Network: c.Network("app"),
+				Timeout: 500 * time.Millisecond,
+			}))
 			c.t.Cleanup(func() { own.Close() })
 			ways := []wayIn{throughOwnClient(own)}
 			for _, node := range c.Names() {
 				ways = append(ways, throughEtcdAPI(c.connectTo(node)), throughEtcdAPI(c.connectTo(node)))
 			}
 			for i, way := range ways {
-				workers = append(workers, func(ctx context.Context) { work(ctx, way, rand.New(rand.NewPCG(seed, uint64(i+1)))) })
+				workers = append(workers, func(ctx context.Context) {
+					work(ctx, way, rand.New(rand.NewPCG(seed, uint64(i+1))))
+				})
 			}
 			return workers
 		}
@@ -209,8 +223,8 @@ func TestBothWaysInAreLinearizableTogether(t *testing.T) {
 	}
 }
 
-// Each holder adds one to a counter, in two steps with a pause between that may outlast its lease. It runs in real time,
-// because clientv3's watches wait on a global channel, which would stop virtual time.
+// Each holder adds one to a counter, in two steps with a pause between that may outlast its lease. It runs in real
+// time, because clientv3's watches wait on a global channel, which would stop virtual time.
 func TestFencingKeepsTheMutexOfEtcdsClientExclusive(t *testing.T) {
 	t.Parallel()
 	for seed := range scale.Seeds(t, 10) {
@@ -240,7 +254,8 @@ func TestFencingKeepsTheMutexOfEtcdsClientExclusive(t *testing.T) {
 			if len(read.Kvs) > 0 {
 				count = read.Kvs[0].Version
 			}
-			response, err := etcd.Txn(ctx).If(mutex.IsOwner()).Then(clientv3.OpPut("counter", fmt.Sprint(count+1)), clientv3.OpGet("counter")).Commit()
+			response, err := etcd.Txn(ctx).If(mutex.IsOwner()).Then(clientv3.OpPut("counter", fmt.Sprint(count+1)),
+				clientv3.OpGet("counter")).Commit()
 			if err != nil {
 				return err
 			}
@@ -252,7 +267,9 @@ func TestFencingKeepsTheMutexOfEtcdsClientExclusive(t *testing.T) {
 			}
 			return nil
 		}
-		underFaults(t, seed, func() bool { return added.Load() > 10 && fenced.Load() > 0 }, func(c *faultyCluster) (workers []func(context.Context)) {
+		underFaults(t, seed, func() bool {
+			return added.Load() > 10 && fenced.Load() > 0
+		}, func(c *faultyCluster) (workers []func(context.Context)) {
 			for i, node := range c.Names() {
 				etcd, rng := c.connectTo(node), rand.New(rand.NewPCG(seed, uint64(i+1)))
 				workers = append(workers, func(ctx context.Context) {

@@ -46,7 +46,12 @@ func freeAddress() string {
 func startOurs(t *testing.T) string {
 	store := must(raftstore.Open(raftstore.Config{Name: "n", Dir: "data", FS: disk.New(), BootstrapExpect: 1}))
 	t.Cleanup(func() { store.Close() })
-	server := must(etcdapi.Open(etcdapi.Config{Store: store, Listen: "127.0.0.1:0", RequestTimeout: time.Minute, PasswordCost: 4}))
+	server := must(etcdapi.Open(etcdapi.Config{
+		Store:          store,
+		Listen:         "127.0.0.1:0",
+		RequestTimeout: time.Minute,
+		PasswordCost:   4,
+	}))
 	t.Cleanup(func() { server.Close() })
 	return server.Addr().String()
 }

@@ -36,10 +36,13 @@ func startAPIServer(t *testing.T, endpoints ...string) *apiServer {
 		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: ca.Pool()}}, Timeout: 5 * time.Second,
 	}}
 	began := time.Now()
-	s.process = startProcess(t, filepath.Join(os.Getenv(toolsEnv), "kube-apiserver"), "--etcd-servers="+strings.Join(endpoints, ","),
-		"--bind-address=127.0.0.1", "--advertise-address=192.0.2.1", "--secure-port="+port, "--service-cluster-ip-range=10.0.0.0/24",
+	s.process = startProcess(t, filepath.Join(os.Getenv(toolsEnv), "kube-apiserver"),
+		"--etcd-servers="+strings.Join(endpoints, ","),
+		"--bind-address=127.0.0.1", "--advertise-address=192.0.2.1", "--secure-port="+port,
+		"--service-cluster-ip-range=10.0.0.0/24",
 		"--tls-cert-file="+certFile, "--tls-private-key-file="+keyFile, "--service-account-issuer=https://issuer.test",
-		"--service-account-key-file="+certFile, "--service-account-signing-key-file="+keyFile, "--authorization-mode=RBAC",
+		"--service-account-key-file="+certFile, "--service-account-signing-key-file="+keyFile,
+		"--authorization-mode=RBAC",
 		"--token-auth-file="+write("tokens", []byte("token,admin,1,system:masters\n")))
 	eventually(t, "kube-apiserver is ready", func() bool {
 		if strings.Contains(s.String(), `"command failed"`) {
@@ -69,7 +72,10 @@ func TestKubeAPIServerOutlastsTheLeader(t *testing.T) {
 	c := startProcessCluster(t)
 	s, kubectl := startAPIServer(t, c.endpoints...), filepath.Join(os.Getenv(toolsEnv), "kubectl")
 	arguments := func(line string) []string {
-		connection := []string{"--server", s.url, "--certificate-authority", s.ca, "--token", "token", "--kubeconfig", os.DevNull, "--cache-dir", c.dir}
+		connection := []string{
+			"--server", s.url, "--certificate-authority", s.ca, "--token", "token", "--kubeconfig", os.DevNull,
+			"--cache-dir", c.dir,
+		}
 		return append(connection, strings.Fields(line)...)
 	}
 	expect := func(line, stdin, pattern string) {
@@ -83,7 +89,9 @@ func TestKubeAPIServerOutlastsTheLeader(t *testing.T) {
 	watch.awaitOutput(t, "0/3")
 	var manifests string
 	for i := range 50 {
-		manifests += fmt.Sprintf("---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: c%d, labels: {app: web}}, data: {k: v}}\n", i)
+		manifests += fmt.Sprintf(
+			"---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: c%d, labels: {app: web}}, data: {k: v}}\n", i,
+		)
 	}
 	expect("apply --server-side -f -", manifests, `^(configmap/c\d+ serverside-applied\n){50}$`)
 
@@ -92,7 +100,8 @@ func TestKubeAPIServerOutlastsTheLeader(t *testing.T) {
 	killed := time.Now()
 	eventually(t, "kube-apiserver is ready again", s.isReady)
 	expect("scale deployment web --replicas 5", "", `scaled\n$`)
-	t.Logf("ready %v after its start; ready, and a write done, %v after the leader was killed", s.readyAfter, time.Since(killed))
+	t.Logf("ready %v after its start; ready, and a write done, %v after the leader was killed",
+		s.readyAfter, time.Since(killed))
 	if time.Since(killed) > 10*time.Second {
 		t.Error("that is too late")
 	}

@@ -26,7 +26,8 @@ func TestMain(m *testing.M) {
 }
 
 var buildEtcdkv = sync.OnceValue(func() string {
-	if out, err := exec.Command("go", "build", "-C", "..", "-ldflags=-s -w", "-o", binDir, "./etcdkv").CombinedOutput(); err != nil {
+	out, err := exec.Command("go", "build", "-C", "..", "-ldflags=-s -w", "-o", binDir, "./etcdkv").CombinedOutput()
+	if err != nil {
 		panic(fmt.Sprintf("%v: %s", err, out))
 	}
 	return filepath.Join(binDir, "etcdkv")
@@ -110,8 +111,10 @@ func startProcessCluster(t *testing.T) *processCluster {
 
 func (c *processCluster) startNode(i int) {
 	name := fmt.Sprint("n", i)
-	c.nodes[i] = startProcess(c.t, buildEtcdkv(), "serve", "-name", name, "-dir", filepath.Join(c.dir, name), "-expect", "3",
-		"-listen", c.peers[i], "-join", strings.Join(c.peers, ","), "-etcd", strings.TrimPrefix(c.endpoints[i], "http://"),
+	c.nodes[i] = startProcess(c.t, buildEtcdkv(), "serve", "-name", name, "-dir", filepath.Join(c.dir, name),
+		"-expect", "3",
+		"-listen", c.peers[i], "-join", strings.Join(c.peers, ","),
+		"-etcd", strings.TrimPrefix(c.endpoints[i], "http://"),
 		"-client-urls", fmt.Sprintf("n0=%s,n1=%s,n2=%s", c.endpoints[0], c.endpoints[1], c.endpoints[2]))
 	c.nodes[i].awaitOutput(c.t, "etcd's API at")
 }

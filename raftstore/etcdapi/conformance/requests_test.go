@@ -7,7 +7,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// requests makes random requests, of which some are invalid. It avoids only the differences that etcdapi's doc.go lists.
+// requests makes random requests, of which some are invalid. It avoids only the differences that etcdapi's doc.go
+// lists.
 type requests struct {
 	*rand.Rand
 	now int64 // the store's revision
@@ -21,7 +22,8 @@ func (r *requests) key() []byte {
 	if r.oneIn(200) {
 		return nil
 	}
-	return []byte(oneOf(r, "\x00", "a", "a/1", "a/2", "a/3", "a0", "b", "b\x00", "c", "d", "e", "f", "g", "h", "i", "j", "k", "\xff", "\xff\xff"))
+	return []byte(oneOf(r, "\x00", "a", "a/1", "a/2", "a/3", "a0", "b", "b\x00", "c", "d", "e", "f", "g", "h", "i", "j",
+		"k", "\xff", "\xff\xff"))
 }
 
 func (r *requests) end() []byte     { return oneOf(r, nil, nil, []byte{0}, r.key(), r.key()) }
@@ -31,16 +33,25 @@ func (r *requests) revision() int64 { return max(r.now+2-r.Int64N(40), 1) }
 
 func (r *requests) rangeRequest() *pb.RangeRequest {
 	request := &pb.RangeRequest{
-		Key: r.key(), RangeEnd: r.end(), Limit: oneOf[int64](r, 0, 0, 0, 1, 2, 5, -1), Revision: oneOf(r, 0, 0, r.revision()),
-		Serializable: r.oneIn(4), KeysOnly: r.oneIn(4), CountOnly: r.oneIn(8),
+		Key:          r.key(),
+		RangeEnd:     r.end(),
+		Limit:        oneOf[int64](r, 0, 0, 0, 1, 2, 5, -1),
+		Revision:     oneOf(r, 0, 0, r.revision()),
+		Serializable: r.oneIn(4),
+		KeysOnly:     r.oneIn(4),
+		CountOnly:    r.oneIn(8),
 	}
 	if r.oneIn(2) {
-		request.SortOrder, request.SortTarget = pb.RangeRequest_SortOrder(r.IntN(3)), pb.RangeRequest_SortTarget(r.IntN(5))
+		request.SortOrder = pb.RangeRequest_SortOrder(r.IntN(3))
+		request.SortTarget = pb.RangeRequest_SortTarget(r.IntN(5))
 	}
 	if r.oneIn(100) {
-		request.SortOrder, request.SortTarget = pb.RangeRequest_SortOrder(r.IntN(4)), pb.RangeRequest_SortTarget(r.IntN(7))
+		request.SortOrder = pb.RangeRequest_SortOrder(r.IntN(4))
+		request.SortTarget = pb.RangeRequest_SortTarget(r.IntN(7))
 	}
-	for _, bound := range []*int64{&request.MinModRevision, &request.MaxModRevision, &request.MinCreateRevision, &request.MaxCreateRevision} {
+	for _, bound := range []*int64{
+		&request.MinModRevision, &request.MaxModRevision, &request.MinCreateRevision, &request.MaxCreateRevision,
+	} {
 		if r.oneIn(10) {
 			*bound = oneOf(r, r.revision(), r.revision(), r.revision(), -1)
 		}
@@ -64,7 +75,12 @@ func (r *requests) deleteRequest() *pb.DeleteRangeRequest {
 }
 
 func (r *requests) comparison() *pb.Compare {
-	c := &pb.Compare{Key: r.key(), RangeEnd: oneOf(r, nil, r.end()), Result: pb.Compare_CompareResult(r.IntN(4)), Target: pb.Compare_CompareTarget(r.IntN(5))}
+	c := &pb.Compare{
+		Key:      r.key(),
+		RangeEnd: oneOf(r, nil, r.end()),
+		Result:   pb.Compare_CompareResult(r.IntN(4)),
+		Target:   pb.Compare_CompareTarget(r.IntN(5)),
+	}
 	operand, number := c.Target, oneOf(r, 0, 1, 2, -1, r.revision(), r.lease())
 	if r.oneIn(20) {
 		operand = pb.Compare_CompareTarget(r.IntN(6))
@@ -117,7 +133,11 @@ func (r *requests) serializableTxnRequest() *pb.TxnRequest {
 		request.Serializable = true
 		return []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: request}}}
 	}
-	return &pb.TxnRequest{Compare: []*pb.Compare{r.comparison(), r.comparison()}[r.IntN(2):], Success: read(), Failure: read()}
+	return &pb.TxnRequest{
+		Compare: []*pb.Compare{r.comparison(), r.comparison()}[r.IntN(2):],
+		Success: read(),
+		Failure: read(),
+	}
 }
 
 // call is a request, with its method and an empty response.
@@ -149,13 +169,21 @@ func (r *requests) nextCall() call {
 	case n < 905:
 		return call{"KV/Compact", &pb.CompactionRequest{Revision: r.revision()}, &pb.CompactionResponse{}}
 	case n < 940:
-		return call{"Lease/LeaseGrant", &pb.LeaseGrantRequest{ID: r.lease(), TTL: oneOf[int64](r, 86400, 9e9, 9e9+1)}, &pb.LeaseGrantResponse{}}
+		return call{
+			"Lease/LeaseGrant",
+			&pb.LeaseGrantRequest{ID: r.lease(), TTL: oneOf[int64](r, 86400, 9e9, 9e9+1)},
+			&pb.LeaseGrantResponse{},
+		}
 	case n < 950:
 		return call{"Lease/LeaseRevoke", &pb.LeaseRevokeRequest{ID: r.lease()}, &pb.LeaseRevokeResponse{}}
 	case n < 970:
 		return call{"Lease/LeaseKeepAlive", &pb.LeaseKeepAliveRequest{ID: r.lease()}, &pb.LeaseKeepAliveResponse{}}
 	case n < 990:
-		return call{"Lease/LeaseTimeToLive", &pb.LeaseTimeToLiveRequest{ID: r.lease(), Keys: r.oneIn(2)}, &pb.LeaseTimeToLiveResponse{}}
+		return call{
+			"Lease/LeaseTimeToLive",
+			&pb.LeaseTimeToLiveRequest{ID: r.lease(), Keys: r.oneIn(2)},
+			&pb.LeaseTimeToLiveResponse{},
+		}
 	}
 	return call{"Lease/LeaseLeases", &pb.LeaseLeasesRequest{}, &pb.LeaseLeasesResponse{}}
 }

@@ -30,7 +30,11 @@ func (r *requests) nextUsersCall() call {
 		return oneOf(r,
 			call{"KV/Range", &pb.RangeRequest{Key: key, RangeEnd: end, CountOnly: true}, &pb.RangeResponse{}},
 			call{"KV/Put", &pb.PutRequest{Key: key}, &pb.PutResponse{}},
-			call{"KV/DeleteRange", &pb.DeleteRangeRequest{Key: []byte("c0"), RangeEnd: end, PrevKv: r.oneIn(2)}, &pb.DeleteRangeResponse{}},
+			call{
+				"KV/DeleteRange",
+				&pb.DeleteRangeRequest{Key: []byte("c0"), RangeEnd: end, PrevKv: r.oneIn(2)},
+				&pb.DeleteRangeResponse{},
+			},
 			call{"KV/Txn", &pb.TxnRequest{Compare: []*pb.Compare{{Key: key, RangeEnd: end}}}, &pb.TxnResponse{}},
 		)
 	}
@@ -39,9 +43,14 @@ func (r *requests) nextUsersCall() call {
 	permission.RangeEnd = map[string][]byte{"a": []byte("c"), "b": nil, "c": {0}}[string(key)]
 	return oneOf(r, grant, grant,
 		call{"Auth/UserAdd", &pb.AuthUserAddRequest{Name: user, Password: "secret"}, &pb.AuthUserAddResponse{}},
-		call{"Auth/UserGet", &pb.AuthUserGetRequest{Name: cmp.Or(user, "nobody")}, &pb.AuthUserGetResponse{}}, // etcd takes "" for an anonymous client's own
+		// etcd takes "" for an anonymous client's own.
+		call{"Auth/UserGet", &pb.AuthUserGetRequest{Name: cmp.Or(user, "nobody")}, &pb.AuthUserGetResponse{}},
 		call{"Auth/UserList", &pb.AuthUserListRequest{}, &pb.AuthUserListResponse{}},
-		call{"Auth/UserGrantRole", &pb.AuthUserGrantRoleRequest{User: user, Role: role}, &pb.AuthUserGrantRoleResponse{}},
+		call{
+			"Auth/UserGrantRole",
+			&pb.AuthUserGrantRoleRequest{User: user, Role: role},
+			&pb.AuthUserGrantRoleResponse{},
+		},
 		call{"Auth/RoleAdd", &pb.AuthRoleAddRequest{Name: role}, &pb.AuthRoleAddResponse{}},
 		call{"Auth/RoleGet", &pb.AuthRoleGetRequest{Role: role}, &pb.AuthRoleGetResponse{}},
 		call{"Auth/RoleList", &pb.AuthRoleListRequest{}, &pb.AuthRoleListResponse{}},
@@ -49,9 +58,17 @@ func (r *requests) nextUsersCall() call {
 		oneOf(r,
 			call{"Auth/AuthDisable", &pb.AuthDisableRequest{}, &pb.AuthDisableResponse{}},
 			call{"Auth/UserDelete", &pb.AuthUserDeleteRequest{Name: user}, &pb.AuthUserDeleteResponse{}},
-			call{"Auth/UserRevokeRole", &pb.AuthUserRevokeRoleRequest{Name: user, Role: role}, &pb.AuthUserRevokeRoleResponse{}},
+			call{
+				"Auth/UserRevokeRole",
+				&pb.AuthUserRevokeRoleRequest{Name: user, Role: role},
+				&pb.AuthUserRevokeRoleResponse{},
+			},
 			call{"Auth/RoleDelete", &pb.AuthRoleDeleteRequest{Role: role}, &pb.AuthRoleDeleteResponse{}},
-			call{"Auth/RoleRevokePermission", &pb.AuthRoleRevokePermissionRequest{Role: role, Key: key, RangeEnd: permission.RangeEnd}, &pb.AuthRoleRevokePermissionResponse{}},
+			call{
+				"Auth/RoleRevokePermission",
+				&pb.AuthRoleRevokePermissionRequest{Role: role, Key: key, RangeEnd: permission.RangeEnd},
+				&pb.AuthRoleRevokePermissionResponse{},
+			},
 		),
 	)
 }
@@ -68,7 +85,10 @@ type login struct {
 func (known logins) answerAs(ctx context.Context, conn *grpc.ClientConn, user string, c call) (proto.Message, string) {
 	own, isKnown := known[[2]any{conn, user}]
 	if !isKnown {
-		response, err := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{Name: user, Password: "secret"})
+		response, err := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{
+			Name:     user,
+			Password: "secret",
+		})
 		own = login{response.GetToken(), err}
 		known[[2]any{conn, user}] = own
 	}
@@ -99,9 +119,11 @@ func TestUsersAndRolesAreAsEtcds(t *testing.T) {
 			theirs, theirErrors := known.answerAs(t.Context(), p.etcd, user, c)
 			p.outcomes[ourErrors]++
 			if ourErrors != theirErrors || !proto.Equal(ours, theirs) {
-				t.Fatalf("%s: %s %v\nours: %v, %v\netcd: %v, %v", user, c.method, c.request, ours, ourErrors, theirs, theirErrors)
+				t.Fatalf("%s: %s %v\nours: %v, %v\netcd: %v, %v",
+					user, c.method, c.request, ours, ourErrors, theirs, theirErrors)
 			}
-			if slices.Contains([]string{"Auth/AuthEnable", "Auth/AuthDisable", "Auth/UserAdd", "Auth/UserDelete"}, c.method) {
+			if slices.Contains([]string{"Auth/AuthEnable", "Auth/AuthDisable", "Auth/UserAdd", "Auth/UserDelete"},
+				c.method) {
 				clear(known)
 			}
 		}
@@ -115,9 +137,11 @@ func TestUsersAndRolesAreAsEtcds(t *testing.T) {
 func TestServicesExcludeTheLocksOfClientv3(t *testing.T) {
 	t.Parallel()
 	etcd, ctx := connect(t, startOurs(t)), t.Context()
-	locks, elections := v3lockpb.NewLockClient(etcd.ActiveConnection()), v3electionpb.NewElectionClient(etcd.ActiveConnection())
+	locks := v3lockpb.NewLockClient(etcd.ActiveConnection())
+	elections := v3electionpb.NewElectionClient(etcd.ActiveConnection())
 	session, lease := must(concurrency.NewSession(etcd)), int64(must(etcd.Grant(ctx, 600)).ID)
-	held, mutex := must(locks.Lock(ctx, &v3lockpb.LockRequest{Name: []byte("l"), Lease: lease})), concurrency.NewMutex(session, "l")
+	held := must(locks.Lock(ctx, &v3lockpb.LockRequest{Name: []byte("l"), Lease: lease}))
+	mutex := concurrency.NewMutex(session, "l")
 	if err := mutex.TryLock(ctx); err == nil || string(held.Key) != fmt.Sprintf("l/%x", lease) {
 		t.Errorf("clientv3 holds the lock beside %s", held.Key)
 	}
@@ -125,9 +149,14 @@ func TestServicesExcludeTheLocksOfClientv3(t *testing.T) {
 	must(0, mutex.TryLock(ctx))
 
 	name := &v3electionpb.LeaderRequest{Name: []byte("e")}
-	leader := must(elections.Campaign(ctx, &v3electionpb.CampaignRequest{Name: name.Name, Lease: lease, Value: []byte("1")})).Leader
+	leader := must(elections.Campaign(ctx, &v3electionpb.CampaignRequest{
+		Name:  name.Name,
+		Lease: lease,
+		Value: []byte("1"),
+	})).Leader
 	must(elections.Proclaim(ctx, &v3electionpb.ProclaimRequest{Leader: leader, Value: []byte("2")}))
-	if kv := must(must(elections.Observe(ctx, name)).Recv()).Kv; string(kv.Value) != "2" || kv.Lease != lease || kv.CreateRevision != leader.Rev {
+	kv := must(must(elections.Observe(ctx, name)).Recv()).Kv
+	if string(kv.Value) != "2" || kv.Lease != lease || kv.CreateRevision != leader.Rev {
 		t.Error(kv, leader)
 	}
 	must(elections.Resign(ctx, &v3electionpb.ResignRequest{Leader: leader}))

@@ -25,7 +25,8 @@ var errDiffers = errors.New("the destination differs from the source")
 func copyCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) error {
 	from := addEndpointFlags(f, "from", "`URL` of the source, such as http://127.0.0.1:2379; stop its writers first")
 	to := addEndpointFlags(f, "to", "`URL` of the destination")
-	overwrite := f.Bool("overwrite", false, "copy into a destination that has keys or leases, for example to repeat a copy that was interrupted")
+	overwrite := f.Bool("overwrite", false,
+		"copy into a destination that has keys or leases, for example to repeat a copy that was interrupted")
 	return func(ctx context.Context, stdout, _ io.Writer) error {
 		source, err := from.dial(ctx)
 		if err != nil {
@@ -54,7 +55,8 @@ func (c *copier) checkDestination(ctx context.Context, source *pb.ResponseHeader
 	switch {
 	case err != nil:
 		return fmt.Errorf("reading the destination: %w", err)
-	case keys.Header.ClusterId == source.ClusterId && keys.Header.Revision >= source.Revision: // two new etcds can have one ID
+	case keys.Header.ClusterId == source.ClusterId && keys.Header.Revision >= source.Revision:
+		// Two new etcds can have one ID.
 		return badFlag("-to", "is the same cluster as -from")
 	case !c.overwrite && (keys.Count > 0 || len(leases.Leases) > 0):
 		return fmt.Errorf("the destination has %d keys and %d leases; see -overwrite", keys.Count, len(leases.Leases))
@@ -95,19 +97,28 @@ func (c *copier) copyAll(ctx context.Context) error {
 		return err
 	}
 	defer c.renewInBackground(ctx)()
-	if err := forEachSideBySide(leases.Leases, func(l *pb.LeaseStatus) error { return c.copyLease(ctx, l.ID) }); err != nil {
+	if err := forEachSideBySide(leases.Leases, func(l *pb.LeaseStatus) error {
+		return c.copyLease(ctx, l.ID)
+	}); err != nil {
 		return err
 	}
 	revision := page.Header.Revision
 	for {
-		if err := forEachSideBySide(page.Kvs, func(kv *mvccpb.KeyValue) error { return c.copyKey(ctx, kv) }); err != nil {
+		if err := forEachSideBySide(page.Kvs, func(kv *mvccpb.KeyValue) error {
+			return c.copyKey(ctx, kv)
+		}); err != nil {
 			return err
 		}
 		if !page.More {
 			return errors.Join(c.summarizeCopy(ctx, revision), c.copyUsers(ctx))
 		}
 		next := append(page.Kvs[len(page.Kvs)-1].Key, 0)
-		page, err = c.source.Range(ctx, &pb.RangeRequest{Key: next, RangeEnd: noEnd, Limit: copyPageKeys, Revision: revision})
+		page, err = c.source.Range(ctx, &pb.RangeRequest{
+			Key:      next,
+			RangeEnd: noEnd,
+			Limit:    copyPageKeys,
+			Revision: revision,
+		})
 		if err != nil {
 			return fmt.Errorf("reading the source after %d keys: %w", c.keys, err)
 		}
@@ -119,7 +130,8 @@ const revisionGap = 1_000_000_000
 
 // advanceRevision comes before the keys, so that none gets a revision that a client may remember for an older value.
 func (c *copier) advanceRevision(ctx context.Context, source int64) error {
-	err := c.destination.conn.Invoke(ctx, etcdapi.AdvanceRevisionMethod, &pb.CompactionRequest{Revision: source + revisionGap}, &pb.CompactionResponse{})
+	err := c.destination.conn.Invoke(ctx, etcdapi.AdvanceRevisionMethod,
+		&pb.CompactionRequest{Revision: source + revisionGap}, &pb.CompactionResponse{})
 	c.hasAdvanced = err == nil
 	if err != nil && status.Code(err) != codes.Unimplemented { // that is etcd
 		return fmt.Errorf("raising the destination's revision: %w", err)
@@ -204,7 +216,8 @@ func (c *copier) copyKey(ctx context.Context, kv *mvccpb.KeyValue) error {
 	switch code := status.Code(err); {
 	case err == nil:
 		c.keys++
-	case code == codes.InvalidArgument, code == codes.NotFound, code == codes.ResourceExhausted && !errors.Is(err, rpctypes.ErrGRPCNoSpace):
+	case code == codes.InvalidArgument, code == codes.NotFound, code == codes.ResourceExhausted &&
+		!errors.Is(err, rpctypes.ErrGRPCNoSpace):
 		c.leftOut++ // too large, or its lease has ended
 		fmt.Fprintf(c.report, "left out %.100q: %s\n", kv.Key, status.Convert(err).Message())
 	default:
@@ -220,7 +233,8 @@ func (c *copier) summarizeCopy(ctx context.Context, revision int64) error {
 	if err := errors.Join(renewErr, sourceErr, destinationErr); err != nil {
 		return fmt.Errorf("checking the copy: %w", err)
 	}
-	fmt.Fprintf(c.report, "copied %d keys of revision %d, and %d leases, which have begun anew with their whole TTL\n", c.keys, revision, len(c.leases))
+	fmt.Fprintf(c.report, "copied %d keys of revision %d, and %d leases, which have begun anew with their whole TTL\n",
+		c.keys, revision, len(c.leases))
 	clients := "clients that remember revisions must restart"
 	if c.hasAdvanced {
 		clients = "the revisions are above the source's, so watches are told to read again"
@@ -234,7 +248,8 @@ func (c *copier) summarizeCopy(ctx context.Context, revision int64) error {
 		differences = append(differences, fmt.Sprintf("the source has written %d revisions meanwhile", later))
 	}
 	if destination.Count != int64(c.keys) {
-		differences = append(differences, fmt.Sprintf("the destination has %d keys instead of %d", destination.Count, c.keys))
+		differences = append(differences, fmt.Sprintf("the destination has %d keys instead of %d",
+			destination.Count, c.keys))
 	}
 	if differences != nil {
 		return fmt.Errorf("%w: %s", errDiffers, strings.Join(differences, "; "))

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// copyUsers leaves alone the users and roles that the destination has. No API gives out passwords, so each new user gets one that
-// nobody knows.
+// copyUsers leaves alone the users and roles that the destination has. No API gives out passwords, so each new user
+// gets one that nobody knows.
 func (c *copier) copyUsers(ctx context.Context) error {
 	roles, err := c.source.RoleList(ctx, &pb.AuthRoleListRequest{})
 	var users *pb.AuthUserListResponse
@@ -36,7 +36,8 @@ func (c *copier) copyUsers(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("copying users and roles: %w", err)
 	}
-	fmt.Fprintf(c.report, "copied %d users and %d roles, but no passwords; at the destination, run etcdctl user passwd for each, and then auth enable\n",
+	fmt.Fprintf(c.report,
+		"copied %d users and %d roles, but no passwords; at the destination, run etcdctl user passwd for each, and then auth enable\n",
 		len(users.Users), len(roles.Roles))
 	return nil
 }
@@ -54,7 +55,10 @@ func (c *copier) copyRole(ctx context.Context, name string) error {
 		if len(role.Perm[i].Key) == 0 { // etcd 3.4 has it for "from the first key"
 			role.Perm[i].Key = firstKey
 		}
-		_, err = c.destination.RoleGrantPermission(ctx, &pb.AuthRoleGrantPermissionRequest{Name: name, Perm: role.Perm[i]})
+		_, err = c.destination.RoleGrantPermission(ctx, &pb.AuthRoleGrantPermissionRequest{
+			Name: name,
+			Perm: role.Perm[i],
+		})
 	}
 	return err
 }

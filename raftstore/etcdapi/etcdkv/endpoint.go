@@ -29,7 +29,8 @@ type endpointFlags struct {
 func addEndpointFlags(f *flag.FlagSet, name, usage string) *endpointFlags {
 	e := &endpointFlags{name: name, files: addTLSFlags(f, name+"-")}
 	f.StringVar(&e.url, name, "", usage)
-	f.StringVar(&e.user, name+"-user", "", "`name:password` of a user with the role root; or the name alone, with the password in $"+e.passwordVariable())
+	f.StringVar(&e.user, name+"-user", "",
+		"`name:password` of a user with the role root; or the name alone, with the password in $"+e.passwordVariable())
 	return e
 }
 
@@ -69,12 +70,14 @@ func (e *endpointFlags) dial(ctx context.Context) (*etcd, error) {
 		}
 		server.login = &pb.AuthenticateRequest{Name: name, Password: password}
 	}
-	server.conn, err = grpc.NewClient(u.Host, grpc.WithTransportCredentials(security), grpc.WithUnaryInterceptor(server.interceptCall),
+	server.conn, err = grpc.NewClient(u.Host, grpc.WithTransportCredentials(security),
+		grpc.WithUnaryInterceptor(server.interceptCall),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
 	if err != nil {
 		return nil, err
 	}
-	server.KVClient, server.LeaseClient, server.AuthClient = pb.NewKVClient(server.conn), pb.NewLeaseClient(server.conn), pb.NewAuthClient(server.conn)
+	server.KVClient, server.LeaseClient, server.AuthClient =
+		pb.NewKVClient(server.conn), pb.NewLeaseClient(server.conn), pb.NewAuthClient(server.conn)
 	if err = server.logIn(ctx); err == nil {
 		_, err = server.Range(ctx, &pb.RangeRequest{Key: firstKey})
 	}
@@ -108,7 +111,14 @@ func (e *etcd) withToken(ctx context.Context) context.Context {
 }
 
 // interceptCall limits the time, and logs in again when the token has ended, as etcd's JWTs do after five minutes.
-func (e *etcd) interceptCall(ctx context.Context, method string, request, reply any, c *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func (e *etcd) interceptCall(
+	ctx context.Context,
+	method string,
+	request, reply any,
+	c *grpc.ClientConn,
+	call grpc.UnaryInvoker,
+	opts ...grpc.CallOption,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	if method == pb.Auth_Authenticate_FullMethodName {

@@ -40,23 +40,31 @@ type etcdSettings struct {
 const defaultClusterToken = "etcd-cluster"
 
 func (s *etcdSettings) declareFlags(f *flag.FlagSet) {
-	f.StringVar(&s.node.Name, "name", "default", "the node's `name`; with TLS between peers its certificate must have it")
+	f.StringVar(&s.node.Name, "name", "default",
+		"the node's `name`; with TLS between peers its certificate must have it")
 	f.StringVar(&s.node.Dir, "data-dir", "", "the node's own `folder` (default: NAME.etcd)")
 	f.StringVar(&s.clientURLs, "listen-client-urls", "http://localhost:2379", "`URLs` for clients")
 	f.StringVar(&s.httpURLs, "listen-client-http-urls", "", "further `URLs` for clients")
-	f.StringVar(&s.metricsURLs, "listen-metrics-urls", "", "`URLs` that serve only /metrics, /health, /livez and /readyz")
+	f.StringVar(&s.metricsURLs, "listen-metrics-urls", "",
+		"`URLs` that serve only /metrics, /health, /livez and /readyz")
 	f.StringVar(&s.advertisedClientURLs, "advertise-client-urls", "", "`URLs`, of which the member list has the first")
 	f.StringVar(&s.peerURLs, "listen-peer-urls", "http://localhost:2380", "one `URL` for the other nodes")
-	f.StringVar(&s.advertisedPeerURLs, "initial-advertise-peer-urls", "", "`URLs`, at the first of which the other nodes reach this one")
+	f.StringVar(&s.advertisedPeerURLs, "initial-advertise-peer-urls", "",
+		"`URLs`, at the first of which the other nodes reach this one")
 	f.StringVar(&s.members, "initial-cluster", "", "`name=URL` of each node, comma-separated (default: this one alone)")
-	f.StringVar(&s.state, "initial-cluster-state", "new", "`new` forms a cluster once all its nodes are up; existing only joins")
-	f.StringVar(&s.node.Cluster, "initial-cluster-token", defaultClusterToken, "`name` of the cluster; each node needs it at each start")
-	f.IntVar(&s.electionMilliseconds, "election-timeout", 1000, "most `milliseconds` until a follower stands for election")
-	f.Int64Var(&s.node.Quota, "quota-backend-bytes", 0, "size in `bytes` above which puts are refused; 0: 2 GiB; negative: no limit")
+	f.StringVar(&s.state, "initial-cluster-state", "new",
+		"`new` forms a cluster once all its nodes are up; existing only joins")
+	f.StringVar(&s.node.Cluster, "initial-cluster-token", defaultClusterToken,
+		"`name` of the cluster; each node needs it at each start")
+	f.IntVar(&s.electionMilliseconds, "election-timeout", 1000,
+		"most `milliseconds` until a follower stands for election")
+	f.Int64Var(&s.node.Quota, "quota-backend-bytes", 0,
+		"size in `bytes` above which puts are refused; 0: 2 GiB; negative: no limit")
 	f.IntVar(&s.api.MaxTxnOps, "max-txn-ops", 128, "most `operations` in a transaction")
 	f.IntVar(&s.api.MaxRequestBytes, "max-request-bytes", 1536<<10, "most `bytes` in a request")
 	for _, name := range []string{"watch-progress-notify-interval", "experimental-watch-progress-notify-interval"} {
-		f.DurationVar(&s.api.ProgressInterval, name, 10*time.Minute, "`time` between the notifications of an idle watch")
+		f.DurationVar(&s.api.ProgressInterval, name, 10*time.Minute,
+			"`time` between the notifications of an idle watch")
 	}
 	f.IntVar(&s.api.PasswordCost, "bcrypt-cost", 10, "`cost` of the hashes of new passwords")
 	f.IntVar(&s.tokenSeconds, "auth-token-ttl", 300, "`seconds` after which a token that is not used ends")
@@ -64,7 +72,8 @@ func (s *etcdSettings) declareFlags(f *flag.FlagSet) {
 	s.clients.certFlag, s.clients.caFlag = "--cert-file", "--trusted-ca-file"
 	f.StringVar(&s.clients.cert, "cert-file", "", "`file` with the certificate for clients")
 	f.StringVar(&s.clients.key, "key-file", "", "`file` with its key")
-	f.StringVar(&s.clients.ca, "trusted-ca-file", "", "`file` with authorities, from which each client then needs a certificate")
+	f.StringVar(&s.clients.ca, "trusted-ca-file", "",
+		"`file` with authorities, from which each client then needs a certificate")
 	f.BoolVar(&s.clients.namesUsers, "client-cert-auth", false, "the common name of a client's certificate is its user")
 	f.StringVar(&s.minVersion, "tls-min-version", "TLS1.2", "for clients, `TLS1.2` or TLS1.3; peers have 1.3")
 	f.StringVar(&s.maxVersion, "tls-max-version", "", "for clients, `TLS1.2` or TLS1.3")
@@ -85,7 +94,8 @@ func etcdCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) er
 	wantsVersion := f.Bool("version", false, "print the version of etcd's API that is served")
 	return func(ctx context.Context, stdout, stderr io.Writer) error {
 		if *wantsVersion { // scripts read the first line
-			_, err := fmt.Fprintf(stdout, "etcd Version: %s\nServer: etcdkv, which has the API of that version\nGo Version: %s\nGo OS/Arch: %s/%s\n",
+			_, err := fmt.Fprintf(stdout,
+				"etcd Version: %s\nServer: etcdkv, which has the API of that version\nGo Version: %s\nGo OS/Arch: %s/%s\n",
 				etcdapi.Version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
 			return err
 		}
@@ -107,7 +117,12 @@ func etcdCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) er
 
 func (s *etcdSettings) configureLog(stderr io.Writer) error {
 	level, isKnown := map[string]slog.Level{
-		"debug": slog.LevelDebug, "info": slog.LevelInfo, "warn": slog.LevelWarn, "error": slog.LevelError, "panic": slog.LevelError, "fatal": slog.LevelError,
+		"debug": slog.LevelDebug,
+		"info":  slog.LevelInfo,
+		"warn":  slog.LevelWarn,
+		"error": slog.LevelError,
+		"panic": slog.LevelError,
+		"fatal": slog.LevelError,
 	}[s.logLevel]
 	switch options := (&slog.HandlerOptions{Level: level}); {
 	case !isKnown:
@@ -126,12 +141,14 @@ func (s *etcdSettings) configureLog(stderr io.Writer) error {
 func (s *etcdSettings) configureStore() error {
 	s.node.Dir = cmp.Or(s.node.Dir, s.node.Name+".etcd")
 	s.node.Quota, s.node.HistoryBytes = max(cmp.Or(s.node.Quota, 2<<30), 0), 1<<30
-	s.node.HeartbeatTimeout = time.Duration(s.electionMilliseconds) * time.Millisecond / 2 // Raft waits up to twice as long
+	// Raft waits up to twice as long.
+	s.node.HeartbeatTimeout = time.Duration(s.electionMilliseconds) * time.Millisecond / 2
 	if s.node.Cluster == defaultClusterToken {
 		s.node.Cluster = ""
 	}
 	if _, err := os.Stat(filepath.Join(s.node.Dir, "member", "snap")); err == nil {
-		return badFlag("--data-dir", "has etcd's own data, which etcdkv cannot read; name an empty folder, and move the keys with etcdkv copy")
+		return badFlag("--data-dir",
+			"has etcd's own data, which etcdkv cannot read; name an empty folder, and move the keys with etcdkv copy")
 	}
 	return nil
 }
@@ -174,12 +191,14 @@ func (s *etcdSettings) configurePeers() (err error) {
 	case s.state == "new":
 		s.node.BootstrapExpect = max(len(names), 1)
 	case s.state != "existing":
-		faults = append(faults, badFlag("--initial-cluster-state", fmt.Sprintf("is %q; must be new or existing", s.state)))
+		faults = append(faults, badFlag("--initial-cluster-state",
+			fmt.Sprintf("is %q; must be new or existing", s.state)))
 	}
 	if p := s.peers; p.cert != "" && p.key != "" && p.ca != "" {
 		s.node.TLS, err = p.loadMutual(s.node.Logger)
 	} else if wantsTLS || p.cert+p.key+p.ca != "" {
-		err = badFlag("--peer-cert-file, --peer-key-file and --peer-trusted-ca-file", "are all needed for TLS between peers, which is always mutual")
+		err = badFlag("--peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
+			"are all needed for TLS between peers, which is always mutual")
 	}
 	return errors.Join(append(faults, err)...)
 }
@@ -235,12 +254,15 @@ func (s *etcdSettings) chooseCiphers() error {
 }
 
 var etcdFlagsOfFields = strings.NewReplacer(
-	"raftstore.Config: Name", "--name", "raftstore.Config: Dir", "--data-dir", "raftstore.Config: Cluster", "--initial-cluster-token",
+	"raftstore.Config: Name", "--name", "raftstore.Config: Dir", "--data-dir", "raftstore.Config: Cluster",
+	"--initial-cluster-token",
 	"raftstore.Config: Listen", "--listen-peer-urls", "raftstore.Config: Advertise", "--initial-advertise-peer-urls",
 	"raftstore.Config: Join", "--initial-cluster", "raftstore.Config: BootstrapExpect", "the size of --initial-cluster",
-	"raftstore.Config: HeartbeatTimeout", "half of --election-timeout", "raftstore.Config: Quota", "--quota-backend-bytes",
+	"raftstore.Config: HeartbeatTimeout", "half of --election-timeout", "raftstore.Config: Quota",
+	"--quota-backend-bytes",
 	"raftstore.Config: TLS", "--peer-cert-file", "etcdapi.Config: ClientURLs", "--advertise-client-urls",
 	"etcdapi.Config: MaxTxnOps", "--max-txn-ops", "etcdapi.Config: MaxRequestBytes", "--max-request-bytes",
-	"etcdapi.Config: ProgressInterval", "--watch-progress-notify-interval", "etcdapi.Config: PasswordCost", "--bcrypt-cost",
+	"etcdapi.Config: ProgressInterval", "--watch-progress-notify-interval", "etcdapi.Config: PasswordCost",
+	"--bcrypt-cost",
 	"etcdapi.Config: TokenTTL", "--auth-token-ttl",
 )

@@ -10,8 +10,9 @@ import (
 	"strings"
 )
 
-// foreignFlags are those of etcd's flags that etcdkv does not honour. "name?" takes no value, and "name=a|b" has the values that ask
-// for nothing, beside the empty one. Another value is refused with the reason; without a reason it is ignored, with a warning.
+// foreignFlags are those of etcd's flags that etcdkv does not honour. "name?" takes no value, and "name=a|b" has the
+// values that ask for nothing, beside the empty one. Another value is refused with the reason; without a reason it is
+// ignored, with a warning.
 var foreignFlags = []struct{ names, reason string }{
 	{`auto-compaction-mode auto-compaction-retention backend-batch-interval backend-batch-limit backend-bbolt-freelist-type
 	bootstrap-defrag-threshold-megabytes compact-hash-check-time compaction-batch-limit compaction-sleep-interval corrupt-check-time
@@ -104,7 +105,8 @@ func hasEtcdSettings() (isAnySet bool) {
 	return isAnySet
 }
 
-// setFromEnvironment refuses, as etcd does, a variable that contradicts its flag. It returns the variables that stand for no flag.
+// setFromEnvironment refuses, as etcd does, a variable that contradicts its flag. It returns the variables that stand
+// for no flag.
 func setFromEnvironment(f *flag.FlagSet) (unknown []string, err error) {
 	isGiven := map[string]bool{}
 	f.Visit(func(one *flag.Flag) { isGiven[one.Name] = true })

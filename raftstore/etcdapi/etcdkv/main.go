@@ -99,10 +99,14 @@ func runCommand(ctx context.Context, args []string, stdout, stderr io.Writer) in
 // flagsOfFields names the flag in place of its field. A name comes before those that it begins with.
 var flagsOfFields = strings.NewReplacer(
 	"raftstore.Config: Name", "-name", "raftstore.Config: Dir", "-dir", "raftstore.Config: Cluster", "-cluster",
-	"raftstore.Config: Listen", "-listen", "raftstore.Config: Advertise", "-advertise", "raftstore.Config: Join", "-join",
-	"raftstore.Config: BootstrapExpect", "-expect", "raftstore.Config: Learner", "-learner", "raftstore.Config: Quota", "-quota",
-	"raftstore.Config: HistoryBytes", "-history", "raftstore.Config: Permissions", "-permit", "raftstore.Config: TLS", "-cert",
-	"etcdapi.Config: ClientURLs", "-client-urls", "etcdapi.Config: Permissions", "-permit", "etcdapi.Config: MaxTxnOps", "-max-txn-ops",
+	"raftstore.Config: Listen", "-listen", "raftstore.Config: Advertise", "-advertise", "raftstore.Config: Join",
+	"-join",
+	"raftstore.Config: BootstrapExpect", "-expect", "raftstore.Config: Learner", "-learner", "raftstore.Config: Quota",
+	"-quota",
+	"raftstore.Config: HistoryBytes", "-history", "raftstore.Config: Permissions", "-permit", "raftstore.Config: TLS",
+	"-cert",
+	"etcdapi.Config: ClientURLs", "-client-urls", "etcdapi.Config: Permissions", "-permit", "etcdapi.Config: MaxTxnOps",
+	"-max-txn-ops",
 	"etcdapi.Config: MaxRequestBytes", "-max-request-bytes", "etcdapi.Config: ProgressInterval", "-progress-interval",
 	"client.Config: Servers", "-server",
 )

@@ -61,8 +61,12 @@ func startNode(t *testing.T, line string) (nodes, clients string) {
 
 // post reads the answer until it has want, and returns it or the error. Without a body it is a GET.
 func post(cfg *tls.Config, url, body, want string) (line string) {
-	request := must(http.NewRequest(map[bool]string{true: "GET", false: "POST"}[body == ""], url, strings.NewReader(body)))
-	response, err := (&http.Client{Transport: &http.Transport{TLSClientConfig: cfg, DisableKeepAlives: true}, Timeout: time.Minute}).Do(request)
+	request := must(http.NewRequest(map[bool]string{true: "GET", false: "POST"}[body == ""], url,
+		strings.NewReader(body)))
+	response, err := (&http.Client{
+		Transport: &http.Transport{TLSClientConfig: cfg, DisableKeepAlives: true},
+		Timeout:   time.Minute,
+	}).Do(request)
 	if err != nil {
 		return err.Error()
 	}
@@ -84,8 +88,11 @@ func expectAnswer(t *testing.T, cfg *tls.Config, url, body, want string) {
 
 func enableUsers(t *testing.T, cfg *tls.Config, url string) {
 	for _, call := range [][2]string{
-		{"user/add", `{"name":"root","password":"secret"}`}, {"user/grant", `{"user":"root","role":"root"}`},
-		{"role/add", `{"name":"r"}`}, {"role/grant", `{"name":"r","perm":{"permType":"WRITE","key":"YQ=="}}`}, {"enable", `{}`},
+		{"user/add", `{"name":"root","password":"secret"}`},
+		{"user/grant", `{"user":"root","role":"root"}`},
+		{"role/add", `{"name":"r"}`},
+		{"role/grant", `{"name":"r","perm":{"permType":"WRITE","key":"YQ=="}}`},
+		{"enable", `{}`},
 	} {
 		expectAnswer(t, cfg, url+"/v3/auth/"+call[0], call[1], `"header"`)
 	}
@@ -175,7 +182,9 @@ func TestClientsHaveTLSOfTheirOwn(t *testing.T) {
 			RootCAs:              forClients.Pool(), MaxVersion: tls.VersionTLS12,
 		}
 	}
-	node, root, anonymous := issue(forNodes, "n1"), issue(forClients, "root"), &tls.Config{RootCAs: forClients.Pool(), MaxVersion: tls.VersionTLS12}
+	node := issue(forNodes, "n1")
+	root := issue(forClients, "root")
+	anonymous := &tls.Config{RootCAs: forClients.Pool(), MaxVersion: tls.VersionTLS12}
 	issue(forClients, "server")
 	const serve = "serve -listen 127.0.0.1:0 -cert n1.crt -key n1.key -ca n1.ca -etcd-cert server.crt -etcd-key server.key "
 	const etcd = anyPorts + "--cert-file server.crt --key-file server.key --trusted-ca-file server.ca "
@@ -187,7 +196,10 @@ func TestClientsHaveTLSOfTheirOwn(t *testing.T) {
 	expectAnswer(t, nil, "http://"+plain+status, "{}", "version")
 	expectRun(t, etcd+"--listen-client-urls http://127.0.0.1:0", `^2 etcdkv: --cert-file: would guard nothing`)
 
-	for flags, want := range map[string]string{"--data-dir users --client-cert-auth": "version", "--data-dir nameless": "user name is empty"} {
+	for flags, want := range map[string]string{
+		"--data-dir users --client-cert-auth": "version",
+		"--data-dir nameless":                 "user name is empty",
+	} {
 		_, addr = startNode(t, etcd+"--listen-client-urls https://127.0.0.1:0 "+flags)
 		expectAnswer(t, anonymous, "https://"+addr+status, "{}", refused)
 		expectAnswer(t, node, "https://"+addr+status, "{}", refused)
@@ -199,7 +211,8 @@ func TestClientsHaveTLSOfTheirOwn(t *testing.T) {
 func TestWatchIsToldOfARestoreAndOfACopy(t *testing.T) {
 	dir := t.TempDir()
 	start := func(name string) (nodes, url string) {
-		nodes, clients := startNode(t, anyPorts+"--listen-client-urls http://127.0.0.1:0 --data-dir "+filepath.Join(dir, name))
+		nodes, clients := startNode(t,
+			anyPorts+"--listen-client-urls http://127.0.0.1:0 --data-dir "+filepath.Join(dir, name))
 		return nodes, "http://" + clients
 	}
 	const put, resume = `{"key":"YQ=="}`, `{"create_request":{"key":"YQ==","start_revision":4}}`
@@ -208,7 +221,8 @@ func TestWatchIsToldOfARestoreAndOfACopy(t *testing.T) {
 	expectRun(t, "backup -server "+nodes+" -file "+filepath.Join(dir, "backup"), `^0 revision 2`)
 	expectAnswer(t, nil, source+"/v3/kv/put", put, `"revision":"3"`)
 
-	expectRun(t, "restore -name default -file "+filepath.Join(dir, "backup")+" -dir "+filepath.Join(dir, "restored"), `^0 revision 2`)
+	expectRun(t, "restore -name default -file "+filepath.Join(dir, "backup")+" -dir "+filepath.Join(dir, "restored"),
+		`^0 revision 2`)
 	_, restored := start("restored")
 	expectAnswer(t, nil, restored+"/v3/watch", resume, `"compact_revision"`)
 	expectAnswer(t, nil, restored+"/v3/kv/range", put, `"mod_revision":"2"`)
@@ -253,11 +267,19 @@ func TestPermitOpensThePortOfTheNodesToItsNames(t *testing.T) {
 	cert, key, err := ca.Issue("root", time.Hour, "127.0.0.1")
 	must(0, err)
 	authority, _, err := ca.PEM()
-	for name, text := range map[string][]byte{"crt": cert, "key": key, "ca": must(authority, err), "permit": []byte(`[{"Name": "root", "Write": [""]}]`)} {
+	for name, text := range map[string][]byte{
+		"crt":    cert,
+		"key":    key,
+		"ca":     must(authority, err),
+		"permit": []byte(`[{"Name": "root", "Write": [""]}]`),
+	} {
 		must(0, os.WriteFile(name, text, 0o600))
 	}
 	const files = " -cert crt -key key -ca ca "
-	for flags, want := range map[string]string{"-dir a": `^1 .*authentication is enabled`, "-dir b -permit permit": `^0 revision`} {
+	for flags, want := range map[string]string{
+		"-dir a":                `^1 .*authentication is enabled`,
+		"-dir b -permit permit": `^0 revision`,
+	} {
 		nodes, clients := startNode(t, "serve -name root -listen 127.0.0.1:0 -etcd 127.0.0.1:0"+files+flags)
 		enableUsers(t, must(raftstore.LoadTLS("crt", "key", "ca", nil)), "https://"+clients)
 		expectRun(t, "backup -file backup -server "+nodes+files, want)

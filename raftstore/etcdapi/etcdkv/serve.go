@@ -22,7 +22,8 @@ import (
 )
 
 func addNodeFlags(f *flag.FlagSet, node *raftstore.Config) {
-	f.StringVar(&node.Name, "name", "n1", "the node's `name`, unique in its cluster; with TLS its certificate must have it")
+	f.StringVar(&node.Name, "name", "n1",
+		"the node's `name`, unique in its cluster; with TLS its certificate must have it")
 	f.StringVar(&node.Dir, "dir", "", "the node's own `folder`; required")
 	f.StringVar(&node.Cluster, "cluster", "", "`name` of the cluster; others are refused")
 }
@@ -33,22 +34,31 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 	var clientURLs, addresses, monitors []string
 	addNodeFlags(f, &node)
 	f.StringVar(&node.Listen, "listen", "127.0.0.1:2380", "TCP `address` for the other nodes")
-	f.StringVar(&node.Advertise, "advertise", "", "`address` at which the other nodes reach this one (default: -listen)")
+	f.StringVar(&node.Advertise, "advertise", "",
+		"`address` at which the other nodes reach this one (default: -listen)")
 	listFlag(f, &node.Join, "join", "`addresses` (-listen) of other nodes, comma-separated")
-	f.IntVar(&node.BootstrapExpect, "expect", -1, "form a cluster when this many `nodes` have found each other; 0: only join one; -1: 0 with -join, else 1")
+	f.IntVar(&node.BootstrapExpect, "expect", -1,
+		"form a cluster when this many `nodes` have found each other; 0: only join one; -1: 0 with -join, else 1")
 	f.BoolVar(&node.Learner, "learner", false, "never vote")
 	f.Int64Var(&node.Quota, "quota", 0, "size in `bytes` above which puts are refused; 0: no limit")
-	f.Int64Var(&node.HistoryBytes, "history", 1<<30, "`bytes` of history, beyond which the oldest is compacted without being asked")
-	listFlag(f, &addresses, "etcd", "TCP `addresses` for etcd's API, comma-separated; one that begins with http:// has no TLS (default 127.0.0.1:2379)")
-	listFlag(f, &monitors, "monitor", "TCP `addresses` without TLS that serve only /metrics, /health, /livez and /readyz")
+	f.Int64Var(&node.HistoryBytes, "history", 1<<30,
+		"`bytes` of history, beyond which the oldest is compacted without being asked")
+	listFlag(f, &addresses, "etcd",
+		"TCP `addresses` for etcd's API, comma-separated; one that begins with http:// has no TLS (default 127.0.0.1:2379)")
+	listFlag(f, &monitors, "monitor",
+		"TCP `addresses` without TLS that serve only /metrics, /health, /livez and /readyz")
 	f.IntVar(&api.MaxRequestBytes, "max-request-bytes", 1536<<10, "most `bytes` in a request")
 	clients := clientTLS{certFlag: "-etcd-cert", caFlag: "-etcd-ca", namesUsers: true}
-	f.StringVar(&clients.cert, "etcd-cert", "", "`file` with the certificate for etcd's clients, who may use TLS 1.2 (default: mutual TLS 1.3 by -cert, -key and -ca)")
+	f.StringVar(&clients.cert, "etcd-cert", "",
+		"`file` with the certificate for etcd's clients, who may use TLS 1.2 (default: mutual TLS 1.3 by -cert, -key and -ca)")
 	f.StringVar(&clients.key, "etcd-key", "", "`file` with its key")
-	f.StringVar(&clients.ca, "etcd-ca", "", "`file` with the authorities of etcd's clients; with -etcd-cert and without it they need no certificate")
-	listFlag(f, &clientURLs, "client-urls", "`name=URL` of each node's -etcd, comma-separated, for the member list (default: each node's host, and the first port)")
+	f.StringVar(&clients.ca, "etcd-ca", "",
+		"`file` with the authorities of etcd's clients; with -etcd-cert and without it they need no certificate")
+	listFlag(f, &clientURLs, "client-urls",
+		"`name=URL` of each node's -etcd, comma-separated, for the member list (default: each node's host, and the first port)")
 	f.IntVar(&api.MaxTxnOps, "max-txn-ops", 128, "most `operations` in a transaction")
-	f.DurationVar(&api.ProgressInterval, "progress-interval", 10*time.Minute, "`time` between the notifications of an idle watch")
+	f.DurationVar(&api.ProgressInterval, "progress-interval", 10*time.Minute,
+		"`time` between the notifications of an idle watch")
 	files := addTLSFlags(f, "")
 	permit := f.String("permit", "", "`file` with the permissions of nodes and users, as for examples/kv; needs TLS")
 	verbose := f.Bool("v", false, "log more than warnings")
@@ -101,7 +111,9 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 }
 
 // parseListeners takes host:port, which has TLS if there is any, and URLs.
-func parseListeners(flagName string, addresses []string, secured *tls.Config, monitoringOnly bool) (listeners []etcdapi.Listener, err error) {
+func parseListeners(
+	flagName string, addresses []string, secured *tls.Config, monitoringOnly bool,
+) (listeners []etcdapi.Listener, err error) {
 	for _, address := range addresses {
 		scheme, hostPort, err := splitURL(flagName, address)
 		if err != nil {
@@ -128,7 +140,8 @@ func splitURL(flagName, address string) (scheme, hostPort string, err error) {
 	}
 	host, port, err := net.SplitHostPort(hostPort)
 	if err != nil || strings.Contains(hostPort, "/") || scheme != "" && scheme != "http" && scheme != "https" {
-		return "", "", badFlag(flagName, fmt.Sprintf("has %q; must be like host:port, http://host:port or https://host:port", address))
+		return "", "", badFlag(flagName,
+			fmt.Sprintf("has %q; must be like host:port, http://host:port or https://host:port", address))
 	}
 	if host == "localhost" {
 		hostPort = net.JoinHostPort("127.0.0.1", port)
@@ -138,9 +151,12 @@ func splitURL(flagName, address string) (scheme, hostPort string, err error) {
 
 func hasTLS(l etcdapi.Listener) bool { return l.TLS != nil }
 
-// setListeners puts one with TLS first, if there is one: the member list names the first, and permissions are checked against it.
+// setListeners puts one with TLS first, if there is one: the member list names the first, and permissions are checked
+// against it.
 func setListeners(api *etcdapi.Config, listeners []etcdapi.Listener) {
-	first := max(slices.IndexFunc(listeners, func(l etcdapi.Listener) bool { return hasTLS(l) && !l.MonitoringOnly }), 0)
+	first := max(slices.IndexFunc(listeners, func(l etcdapi.Listener) bool {
+		return hasTLS(l) && !l.MonitoringOnly
+	}), 0)
 	api.Listen, api.TLS = listeners[first].Addr, listeners[first].TLS
 	api.Listeners = slices.Delete(listeners, first, first+1)
 }
@@ -168,7 +184,8 @@ func serveNode(ctx context.Context, node raftstore.Config, api etcdapi.Config, s
 	if err != nil {
 		return errors.Join(err, api.Store.Close())
 	}
-	fmt.Fprintf(stdout, "node %s: nodes at %s, etcd's API at %s\n", node.Name, api.Store.AdvertisedHost(), server.Addr())
+	fmt.Fprintf(stdout, "node %s: nodes at %s, etcd's API at %s\n",
+		node.Name, api.Store.AdvertisedHost(), server.Addr())
 	if awaitReady(ctx, api.Store, node.Logger) {
 		notifySystemd("READY=1", node.Logger)
 	}

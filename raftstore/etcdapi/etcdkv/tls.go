@@ -52,7 +52,8 @@ func (c *clientTLS) load(log *slog.Logger) (*tls.Config, error) {
 	case c.cert == "" || c.key == "":
 		return nil, badFlag(c.certFlag, "and its key go together")
 	}
-	files, err := raftstore.LoadTLS(c.cert, c.key, cmp.Or(c.ca, c.cert), log) // it needs authorities, even where nobody is checked
+	// It needs authorities, even where nobody is checked.
+	files, err := raftstore.LoadTLS(c.cert, c.key, cmp.Or(c.ca, c.cert), log)
 	if err != nil {
 		return nil, err
 	}
@@ -62,18 +63,26 @@ func (c *clientTLS) load(log *slog.Logger) (*tls.Config, error) {
 			return nil, err
 		}
 		cfg := current.Clone()
-		cfg.MinVersion, cfg.MaxVersion, cfg.CipherSuites = cmp.Or(c.minVersion, tls.VersionTLS12), c.maxVersion, c.cipherSuites
+		cfg.MinVersion = cmp.Or(c.minVersion, tls.VersionTLS12)
+		cfg.MaxVersion = c.maxVersion
+		cfg.CipherSuites = c.cipherSuites
 		if c.ca == "" {
 			cfg.ClientAuth, cfg.ClientCAs = tls.NoClientCert, nil
 		} else if !c.namesUsers { // only a chain that crypto/tls has verified itself names a user
-			cfg.ClientAuth, cfg.VerifyConnection = tls.RequireAnyClientCert, func(s tls.ConnectionState) error { return verifyClient(s, cfg.ClientCAs) }
+			cfg.ClientAuth, cfg.VerifyConnection = tls.RequireAnyClientCert, func(s tls.ConnectionState) error {
+				return verifyClient(s, cfg.ClientCAs)
+			}
 		}
 		return cfg, nil
 	}}, nil
 }
 
 func verifyClient(s tls.ConnectionState, authorities *x509.CertPool) error {
-	opts := x509.VerifyOptions{Roots: authorities, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	opts := x509.VerifyOptions{
+		Roots:         authorities,
+		Intermediates: x509.NewCertPool(),
+		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}
 	for _, c := range s.PeerCertificates[1:] { // RequireAnyClientCert has seen to the first
 		opts.Intermediates.AddCert(c)
 	}
@@ -81,7 +90,8 @@ func verifyClient(s tls.ConnectionState, authorities *x509.CertPool) error {
 	return err
 }
 
-// loadForEtcd is for a client of etcd, which may do without a certificate of its own, and with the system's authorities.
+// loadForEtcd is for a client of etcd, which may do without a certificate of its own, and with the system's
+// authorities.
 func (t *tlsFlags) loadForEtcd() (*tls.Config, error) {
 	cfg := &tls.Config{}
 	if t.cert+t.key != "" {

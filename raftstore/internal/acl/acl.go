@@ -1,5 +1,5 @@
-// Package acl decides which names may read and write which keys. A decision depends only on the rules and the request, so it
-// is the same on every node.
+// Package acl decides which names may read and write which keys. A decision depends only on the rules and the request,
+// so it is the same on every node.
 package acl
 
 import (
@@ -60,7 +60,9 @@ func (r Rules) MayBeNode(names []string) bool {
 
 // CanWriteAny reports whether one of the names may write some key.
 func (r Rules) CanWriteAny(names []string) bool {
-	return r.byName == nil || slices.ContainsFunc(names, func(name string) bool { return len(r.byName[name].write) > 0 })
+	return r.byName == nil || slices.ContainsFunc(names, func(name string) bool {
+		return len(r.byName[name].write) > 0
+	})
 }
 
 // Knows reports whether there is a rule for one of the names, or no rules at all.
@@ -105,8 +107,8 @@ func (r Rules) CanWriteAll(name string) bool {
 	return r.byName == nil || spanCoveredBy(mvcc.PrefixSpan(""), r.byName[name].write)
 }
 
-// CheckTxn returns why the combined permissions of names do not allow t, or "" if they do. It checks both branches and, if
-// reads is set, also reads and conditions.
+// CheckTxn returns why the combined permissions of names do not allow t, or "" if they do. It checks both branches and,
+// if reads is set, also reads and conditions.
 func (r Rules) CheckTxn(names []string, t *mvcc.Txn, reads bool) string {
 	if r.byName == nil {
 		return ""
@@ -170,8 +172,8 @@ func formatSpan(s mvcc.Span) string {
 	return fmt.Sprintf("%.100q to %.100q", s.Lo, s.Hi)
 }
 
-// CheckGroup returns the reason for each operation of an encoded group that the node may not propose, by index. An error
-// means that the group is invalid in an entry of the given version.
+// CheckGroup returns the reason for each operation of an encoded group that the node may not propose, by index. An
+// error means that the group is invalid in an entry of the given version.
 func (r Rules) CheckGroup(name string, group []byte, version uint16) (denied map[int]string, err error) {
 	var ask func(int, mvcc.Request)
 	if !r.CanWriteAll(name) {
@@ -218,8 +220,8 @@ func DecodeDenials(b []byte, kind error) map[int]error {
 	return out
 }
 
-// CheckRequest returns why a node may not propose an operation, for itself or for a client, or "" if it may. Reads are not
-// checked, since every node has a full copy. A node may grant and revoke only its own leases.
+// CheckRequest returns why a node may not propose an operation, for itself or for a client, or "" if it may. Reads are
+// not checked, since every node has a full copy. A node may grant and revoke only its own leases.
 func (r Rules) CheckRequest(name string, o mvcc.Request) string {
 	if r.CanWriteAll(name) {
 		return ""

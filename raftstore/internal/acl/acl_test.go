@@ -14,8 +14,8 @@ import (
 
 func TestMain(m *testing.M) { leak.Main(m) }
 
-// universe holds all keys of up to four bytes from a small alphabet. Rules and spans use shorter keys without the bytes 1
-// and c, so that there is a key between any two of them.
+// universe holds all keys of up to four bytes from a small alphabet. Rules and spans use shorter keys without the bytes
+// 1 and c, so that there is a key between any two of them.
 var universe = func() (all []string) {
 	for layer := []string{""}; len(layer[0]) < 4; {
 		var next []string
@@ -139,13 +139,15 @@ func TestRules(t *testing.T) {
 				want = want && may(k, false)
 			}
 			if got := r.CheckTxn(names, x, false) == ""; got != want {
-				t.Fatalf("seed %d: rules %+v, names %q, %+v: writing is permitted: %v, want %v", seed, rules, names, x, got, want)
+				t.Fatalf("seed %d: rules %+v, names %q, %+v: writing is permitted: %v, want %v",
+					seed, rules, names, x, got, want)
 			}
 			for k := range read {
 				want = want && may(k, true)
 			}
 			if got := r.CheckTxn(names, x, true) == ""; got != want {
-				t.Fatalf("seed %d: rules %+v, names %q, %+v: is permitted: %v, want %v", seed, rules, names, x, got, want)
+				t.Fatalf("seed %d: rules %+v, names %q, %+v: is permitted: %v, want %v",
+					seed, rules, names, x, got, want)
 			}
 			if want {
 				granted++
@@ -154,9 +156,12 @@ func TestRules(t *testing.T) {
 			}
 		}
 		for _, name := range names {
-			all := slices.ContainsFunc(rules, func(r Rule) bool { return r.Name == name && slices.Contains(r.Write, "") })
+			all := slices.ContainsFunc(rules, func(r Rule) bool {
+				return r.Name == name && slices.Contains(r.Write, "")
+			})
 			if r.CanWriteAll(name) != all {
-				t.Fatalf("seed %d: rules %+v: %q may write all: %v, want %v", seed, rules, name, r.CanWriteAll(name), all)
+				t.Fatalf("seed %d: rules %+v: %q may write all: %v, want %v",
+					seed, rules, name, r.CanWriteAll(name), all)
 			}
 		}
 	}
@@ -167,7 +172,9 @@ func TestRules(t *testing.T) {
 
 func TestNoRules(t *testing.T) {
 	everything := &mvcc.Txn{Then: []mvcc.Op{{Kind: mvcc.DeleteKey, Span: mvcc.PrefixSpan("")}}}
-	if off := New(nil); off.CheckTxn(nil, everything, true) != "" || !off.CanWriteAll("x") || off.CheckRequest("x", mvcc.Request{Type: mvcc.Compact}) != "" {
+	off := New(nil)
+	if off.CheckTxn(nil, everything, true) != "" || !off.CanWriteAll("x") ||
+		off.CheckRequest("x", mvcc.Request{Type: mvcc.Compact}) != "" {
 		t.Error("without rules something is refused")
 	}
 	if none := New([]Rule{}); none.CheckTxn([]string{"x"}, everything, false) == "" || none.CanWriteAll("x") {
@@ -206,11 +213,13 @@ func TestGroup(t *testing.T) {
 			t.Errorf("operation %d: %v, denied %v, want %v", i, err, denied, !c.ok)
 		}
 		told := DecodeDenials(AppendDenials(nil, denied), errors.ErrUnsupported)
-		if len(told) != len(denied) || len(told) == 1 && (!errors.Is(told[1], errors.ErrUnsupported) || !strings.Contains(told[1].Error(), denied[1])) {
+		if len(told) != len(denied) || len(told) == 1 &&
+			(!errors.Is(told[1], errors.ErrUnsupported) || !strings.Contains(told[1].Error(), denied[1])) {
 			t.Errorf("operation %d: told %v", i, told)
 		}
 		for _, name := range []string{"full", "nobody"} {
-			if denied, err := r.CheckGroup(name, group, mvcc.EntryVersion); err != nil || (len(denied) == 0) != (name == "full") && c.ok == false {
+			denied, err := r.CheckGroup(name, group, mvcc.EntryVersion)
+			if err != nil || (len(denied) == 0) != (name == "full") && c.ok == false {
 				t.Errorf("operation %d by %s: %v, denied %v", i, name, err, denied)
 			}
 		}

@@ -20,7 +20,8 @@ type decision struct {
 
 func (p *Planner) newDecision(v View) *decision {
 	if p.lastSeen == nil || p.term != v.Term {
-		p.term, p.termStart, p.lastSeen, p.unreachable = v.Term, v.Now, map[datadir.NodeID]time.Time{}, map[datadir.NodeID]bool{}
+		p.term, p.termStart, p.lastSeen, p.unreachable =
+			v.Term, v.Now, map[datadir.NodeID]time.Time{}, map[datadir.NodeID]bool{}
 	}
 	p.ReachabilityChanges = nil
 	d := &decision{
@@ -88,17 +89,19 @@ func (d *decision) removalReason(m Server) string {
 		return reasonReplaced
 	}
 	silent := d.Now.Sub(d.lastSeen[m.ID])
-	if !m.Voter && silent >= d.LearnerTimeout || m.Voter && d.DeadAfter > 0 && silent >= d.DeadAfter && !d.isVouchedFor(m.ID.Name()) {
+	if !m.Voter && silent >= d.LearnerTimeout ||
+		m.Voter && d.DeadAfter > 0 && silent >= d.DeadAfter && !d.isVouchedFor(m.ID.Name()) {
 		return reasonDead
 	}
 	return ""
 }
 
-// isReplacement reports whether o takes, or will take, the place of old, a server with the same name whose directory was
-// lost.
+// isReplacement reports whether o takes, or will take, the place of old, a server with the same name whose directory
+// was lost.
 func (d *decision) isReplacement(o, old Server) bool {
 	c, alive := d.reachable[o.ID]
-	return alive && !c.NameTaken && o.ID != old.ID && o.ID.Name() == old.ID.Name() && (o.Voter || !old.Voter || !d.mustBeLearner(c))
+	return alive && !c.NameTaken && o.ID != old.ID && o.ID.Name() == old.ID.Name() &&
+		(o.Voter || !old.Voter || !d.mustBeLearner(c))
 }
 
 // isVouchedFor reports whether the discovery source of this node or of a reachable voter says that a silent node is not

@@ -7,8 +7,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
-// NameConflict is a pair of members with one name that were both heard from lately. It is only a suspicion, because a status
-// outlives its node: one of them may have just replaced the other.
+// NameConflict is a pair of members with one name that were both heard from lately. It is only a suspicion, because a
+// status outlives its node: one of them may have just replaced the other.
 type NameConflict struct {
 	Holder, Duplicate Server
 }

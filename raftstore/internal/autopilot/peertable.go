@@ -74,8 +74,8 @@ func NewPeerTable() *PeerTable {
 	}
 }
 
-// CompleteOwnStatus fills in the fields of this node's status that come from hints and Forget. voters are the names of the
-// current voters.
+// CompleteOwnStatus fills in the fields of this node's status that come from hints and Forget. voters are the names of
+// the current voters.
 func (t *PeerTable) CompleteOwnStatus(c *PeerStatus, voters []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -100,8 +100,8 @@ func (t *PeerTable) CompleteOwnStatus(c *PeerStatus, voters []string) {
 	c.Forgotten = slices.Sorted(maps.Keys(t.forgotten))
 }
 
-// RecordStatus stores a peer's status, and reports whether the peer is new, has returned, or has another address or cluster.
-// applied is this node's applied index, and ttl is how long a status stays valid.
+// RecordStatus stores a peer's status, and reports whether the peer is new, has returned, or has another address or
+// cluster. applied is this node's applied index, and ttl is how long a status stays valid.
 func (t *PeerTable) RecordStatus(c PeerStatus, now time.Time, applied uint64, ttl time.Duration) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -129,7 +129,8 @@ func (t *PeerTable) RecordStatus(c PeerStatus, now time.Time, applied uint64, tt
 	return !known || old.Cluster != c.Cluster || old.Addr != c.Addr || now.Sub(old.ReceivedAt) > ttl
 }
 
-// MarkNameTaken sets NameTaken in a peer's present and future statuses. A peer of an older version does not set it itself.
+// MarkNameTaken sets NameTaken in a peer's present and future statuses. A peer of an older version does not set it
+// itself.
 func (t *PeerTable) MarkNameTaken(id datadir.NodeID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -139,8 +140,8 @@ func (t *PeerTable) MarkNameTaken(id datadir.NodeID) {
 	}
 }
 
-// CommonEntryVersion returns the highest version of log entries that all these nodes support, or 0 if one has not announced
-// itself.
+// CommonEntryVersion returns the highest version of log entries that all these nodes support, or 0 if one has not
+// announced itself.
 func (t *PeerTable) CommonEntryVersion(ids []datadir.NodeID) (v uint16) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -205,8 +206,8 @@ func (t *PeerTable) expireIndirectAddresses(now time.Time) {
 	maps.DeleteFunc(t.indirectAddrs, func(_ string, at time.Time) bool { return now.Sub(at) > statusRetention })
 }
 
-// AnnounceTargets adds all known addresses to addrs and returns up to maxAnnounceTargets of them, without except. The choice
-// is random, so that each address gets its turn.
+// AnnounceTargets adds all known addresses to addrs and returns up to maxAnnounceTargets of them, without except. The
+// choice is random, so that each address gets its turn.
 func (t *PeerTable) AnnounceTargets(addrs map[string]bool, except string) (out []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -281,5 +282,6 @@ func (t *PeerTable) DescribeHintRefusals() string {
 		return ""
 	}
 	name := slices.Min(slices.Collect(maps.Keys(t.refusedHints)))
-	return fmt.Sprintf("ignoring %d of the discovered peers, such as %.63q: %s", len(t.refusedHints), name, t.refusedHints[name])
+	return fmt.Sprintf("ignoring %d of the discovered peers, such as %.63q: %s",
+		len(t.refusedHints), name, t.refusedHints[name])
 }

@@ -85,8 +85,9 @@ func checkStepIsSafe(v View, s Step) string {
 	return ""
 }
 
-// Enumerates the states of a leader and three peers: member, voter, reachable, gone, forced learner, caught up, long silent,
-// and replacement of another. Each step must preserve the majority and the rules. Below scale 1 it takes a random sample.
+// Enumerates the states of a leader and three peers: member, voter, reachable, gone, forced learner, caught up, long
+// silent, and replacement of another. Each step must preserve the majority and the rules. Below scale 1 it takes a
+// random sample.
 func TestEveryState(t *testing.T) {
 	const (
 		out = iota
@@ -126,9 +127,21 @@ func TestEveryState(t *testing.T) {
 						if same && kinds[i].gone != kinds[j].gone {
 							continue // Gone applies to a name
 						}
-						r := Planner{Timing: TimingFor(500*time.Millisecond, dead), term: 1, termStart: start, lastSeen: map[datadir.NodeID]time.Time{}, unreachable: map[datadir.NodeID]bool{}}
+						r := Planner{
+							Timing:      TimingFor(500*time.Millisecond, dead),
+							term:        1,
+							termStart:   start,
+							lastSeen:    map[datadir.NodeID]time.Time{},
+							unreachable: map[datadir.NodeID]bool{},
+						}
 						now := start.Add(time.Hour)
-						v := View{Now: now, Term: 1, Self: healthyStatus(me), Servers: []Server{{me, "at " + string(me), true}}, Hints: map[string]Hint{}}
+						v := View{
+							Now:     now,
+							Term:    1,
+							Self:    healthyStatus(me),
+							Servers: []Server{{me, "at " + string(me), true}},
+							Hints:   map[string]Hint{},
+						}
 						for n, x := range []int{i, j, k} {
 							p, c := kinds[x], healthyStatus(ids[n])
 							if p.in != out {
@@ -153,7 +166,9 @@ func TestEveryState(t *testing.T) {
 							}
 						}
 						all, up := countVoters(v.Servers, func(i datadir.NodeID) bool {
-							return i == me || slices.ContainsFunc(v.Statuses, func(c PeerStatus) bool { return c.ID == i })
+							return i == me || slices.ContainsFunc(v.Statuses, func(c PeerStatus) bool {
+								return c.ID == i
+							})
 						})
 						if up <= all/2 {
 							continue // nobody leads
@@ -162,7 +177,8 @@ func TestEveryState(t *testing.T) {
 						s, _ := r.NextStep(v)
 						steps[s.Kind]++
 						if bad := checkStepIsSafe(v, s); bad != "" {
-							t.Fatalf("%s: %v %s (%s) with %+v, contacts %+v, hints %+v", bad, s.Kind, s.ID, s.Reason, v.Servers, v.Statuses, v.Hints)
+							t.Fatalf("%s: %v %s (%s) with %+v, contacts %+v, hints %+v",
+								bad, s.Kind, s.ID, s.Reason, v.Servers, v.Statuses, v.Hints)
 						}
 						if s.Kind == None || s.Kind == AddLearner || s.Kind == TransferLeadership {
 							continue
@@ -172,7 +188,8 @@ func TestEveryState(t *testing.T) {
 						switch {
 						case s.Kind == AddVoter && (!p.fit || !p.alive || p.learn || p.gone):
 							t.Fatalf("votes and should not: %+v", p)
-						case s.Kind == Remove && !p.gone && (p.alive || !same) && (dead == 0 && p.in == voter || !p.longSilent):
+						case s.Kind == Remove && !p.gone && (p.alive || !same) &&
+							(dead == 0 && p.in == voter || !p.longSilent):
 							t.Fatalf("is removed and should not: %+v of %+v", p, v.Servers)
 						case s.Kind == Remove && s.Reason == reasonDead && p.in == voter && all-1 < MinVoters:
 							t.Fatalf("too few voters are left: %+v", v.Servers)
@@ -269,13 +286,18 @@ func (w *simulatedCluster) step() (Step, string) {
 	return s, ""
 }
 
-// Nodes join, die, return, lose their directories, leave and become learners in random order. No step loses the majority,
-// and once the faults end the planner converges on the right voters.
+// Nodes join, die, return, lose their directories, leave and become learners in random order. No step loses the
+// majority, and once the faults end the planner converges on the right voters.
 func TestRandomHistories(t *testing.T) {
 	for seed := range scale.Seeds(t, 150) {
 		rng := rand.New(rand.NewSource(int64(seed)))
 		w := &simulatedCluster{
-			now: start, term: 1, nodes: map[datadir.NodeID]*PeerStatus{}, down: map[datadir.NodeID]bool{}, hints: map[string]Hint{}, rosters: map[datadir.NodeID]*Planner{},
+			now:     start,
+			term:    1,
+			nodes:   map[datadir.NodeID]*PeerStatus{},
+			down:    map[datadir.NodeID]bool{},
+			hints:   map[string]Hint{},
+			rosters: map[datadir.NodeID]*Planner{},
 		}
 		if rng.Intn(2) == 0 {
 			w.dead = time.Minute
@@ -306,7 +328,9 @@ func TestRandomHistories(t *testing.T) {
 			c := w.nodes[i]
 			// A node fails only if a majority remains, because the planner could not prevent that loss.
 			mayFall := func() bool {
-				voters, up := countVoters(w.servers, func(o datadir.NodeID) bool { return o != i && w.nodes[o] != nil && !w.down[o] })
+				voters, up := countVoters(w.servers, func(o datadir.NodeID) bool {
+					return o != i && w.nodes[o] != nil && !w.down[o]
+				})
 				return up > voters/2
 			}
 			switch rng.Intn(14) {
@@ -385,12 +409,15 @@ func TestRandomHistories(t *testing.T) {
 			}
 			want = max(want, w.nodes[i].Voters)
 			known := slices.ContainsFunc(w.servers, func(m Server) bool { return m.ID == i })
-			holdsMajority := up-1 <= (voters-1)/2 && slices.ContainsFunc(w.servers, func(m Server) bool { return m.ID == i && m.Voter })
+			holdsMajority := up-1 <= (voters-1)/2 && slices.ContainsFunc(w.servers, func(m Server) bool {
+				return m.ID == i && m.Voter
+			})
 			if h := w.hints[i.Name()]; !w.down[i] && known == h.Gone && i != w.leader && !holdsMajority {
 				t.Errorf("seed %d: %s is known %v, gone %v", seed, i, known, h.Gone)
 			}
 		}
-		_, willing := countVoters(w.servers, func(i datadir.NodeID) bool { // the others stay until enough can replace them
+		_, willing := countVoters(w.servers, func(i datadir.NodeID) bool {
+			// The others stay until enough can replace them.
 			return w.nodes[i] != nil && !w.down[i] && w.hints[i.Name()] == Hint{}
 		})
 		if least := min(usable, want) - 1; voters < least || willing > max(want, 3)+1 {
@@ -518,7 +545,13 @@ func TestRules(t *testing.T) {
 		{name: "new", voters: "abc", tweak: func(v *View, _ *Planner) { v.Statuses = append(v.Statuses, healthyStatus(testNodeID("d", 3))) }, want: AddLearner, who: "d"},
 	} {
 		now := start.Add(time.Hour)
-		r := &Planner{Timing: TimingFor(500*time.Millisecond, c.dead), term: 1, termStart: start, lastSeen: map[datadir.NodeID]time.Time{}, unreachable: map[datadir.NodeID]bool{}}
+		r := &Planner{
+			Timing:      TimingFor(500*time.Millisecond, c.dead),
+			term:        1,
+			termStart:   start,
+			lastSeen:    map[datadir.NodeID]time.Time{},
+			unreachable: map[datadir.NodeID]bool{},
+		}
 		v := View{Now: now, Term: 1, Hints: map[string]Hint{}}
 		for i, n := range names {
 			k := healthyStatus(testNodeID(n, i))
@@ -556,7 +589,10 @@ func TestRules(t *testing.T) {
 // A node that lost its directory is replaced by the new node with its name only once that node is a voter.
 func TestReplaced(t *testing.T) {
 	r := &Planner{Timing: TimingFor(500*time.Millisecond, 0)}
-	a, b, old, fresh := healthyStatus(testNodeID("a", 1)), healthyStatus(testNodeID("b", 1)), healthyStatus(testNodeID("c", 1)), healthyStatus(testNodeID("c", 2))
+	a := healthyStatus(testNodeID("a", 1))
+	b := healthyStatus(testNodeID("b", 1))
+	old := healthyStatus(testNodeID("c", 1))
+	fresh := healthyStatus(testNodeID("c", 2))
 	v := View{Now: start, Term: 1, Self: a, Statuses: []PeerStatus{b, fresh}}
 	for _, c := range []PeerStatus{a, b, old} {
 		v.Servers = append(v.Servers, Server{c.ID, c.Addr, true})
@@ -598,11 +634,14 @@ func TestForgetsMany(t *testing.T) {
 
 func TestDuplicateDoesNotDisplaceLearner(t *testing.T) {
 	r := &Planner{Timing: TimingFor(500*time.Millisecond, 0)}
-	a, first, second := healthyStatus(testNodeID("a", 1)), healthyStatus(testNodeID("b", 2)), healthyStatus(testNodeID("b", 1))
+	a := healthyStatus(testNodeID("a", 1))
+	first := healthyStatus(testNodeID("b", 2))
+	second := healthyStatus(testNodeID("b", 1))
 	second.CaughtUpSince = start
 	v := View{Now: start.Add(time.Hour), Term: 1, Self: a, Statuses: []PeerStatus{second, first}}
 	v.Servers = []Server{{a.ID, a.Addr, true}, {first.ID, first.Addr, false}, {second.ID, second.Addr, false}}
-	if s, _ := r.NextStep(v); s.Kind != None || !slices.Equal(r.NameConflicts, []NameConflict{{v.Servers[1], v.Servers[2]}}) {
+	s, _ := r.NextStep(v)
+	if s.Kind != None || !slices.Equal(r.NameConflicts, []NameConflict{{v.Servers[1], v.Servers[2]}}) {
 		t.Errorf("both run: %+v, %+v", s, r.NameConflicts)
 	}
 	table := NewPeerTable()

@@ -7,20 +7,23 @@ import (
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
-// The rules are those of hashicorp/raft-autopilot, except that a failed voter is removed only if Timing.DeadAfter is set.
+// The rules are those of hashicorp/raft-autopilot, except that a failed voter is removed only if Timing.DeadAfter is
+// set.
 //
 //   - One change at a time, based on the newest configuration.
-//   - A new node joins as a learner. It is promoted once it has kept up for Stabilization, is not degraded, and a voter is
-//     needed. Odd numbers of voters are preferred, because an even number tolerates no more failures. Among several
+//   - A new node joins as a learner. It is promoted once it has kept up for Stabilization, is not degraded, and a voter
+//     is needed. Odd numbers of voters are preferred, because an even number tolerates no more failures. Among several
 //     candidates, one from the zone with the fewest voters wins.
 //   - A node that runs beside an earlier one with its name is not promoted, and does not replace it later.
-//   - Promotions come before demotions, and those before removals. Servers that have left (gone, forgotten, or replaced by
-//     a new directory with the same name) are removed before those that are only unreachable, and learners before voters.
-//   - No change leaves the reachable voters without a majority. At most (voters-1)/2 voters are removed per RemovalWindow.
-//     A voter that is only unreachable is removed only if MinVoters remain.
-//   - An unreachable voter is not considered dead while the discovery source of this node, or of another reachable voter,
-//     reports that it is up or will return, or is itself unreliable.
-//   - Demotions end with an odd number of voters, at least MinVoters, so that one wrong hint cannot lower fault tolerance.
+//   - Promotions come before demotions, and those before removals. Servers that have left (gone, forgotten, or replaced
+//     by a new directory with the same name) are removed before those that are only unreachable, and learners before
+//     voters.
+//   - No change leaves the reachable voters without a majority. At most (voters-1)/2 voters are removed per
+//     RemovalWindow. A voter that is only unreachable is removed only if MinVoters remain.
+//   - An unreachable voter is not considered dead while the discovery source of this node, or of another reachable
+//     voter, reports that it is up or will return, or is itself unreliable.
+//   - Demotions end with an odd number of voters, at least MinVoters, so that one wrong hint cannot lower fault
+//     tolerance.
 //   - A leader that is leaving or degraded transfers leadership to a healthy voter that stays.
 
 // planAddressUpdate follows a server that has moved.
@@ -80,8 +83,8 @@ func (d *decision) planPromotion() Step {
 	case stay < d.targetVoters && (stay%2 == 0 || stay == 1 || len(eligible) > 1):
 		return Step{AddVoter, best.ID, best.Addr, "kept up"}
 	case stay == d.targetVoters && len(voters) == stay && d.allReachable(voters):
-		// Add an extra voter if that spreads the voters better. A voter of the largest zone is demoted next, which might be
-		// impossible while any voter is unreachable.
+		// Add an extra voter if that spreads the voters better. A voter of the largest zone is demoted next, which
+		// might be impossible while any voter is unreachable.
 		if z := d.zoneOfServer(best.ID); z != "" && zones[z]+2 <= d.largestZoneSize(zones) {
 			return Step{AddVoter, best.ID, best.Addr, "zone"}
 		}

@@ -69,7 +69,9 @@ func DecodePeerStatus(d *codec.Decoder) PeerStatus {
 	expect, voters := f.Uint(), f.Uint()
 	c.Expect, c.Voters = int(min(expect, datadir.MaxVoters+1)), int(min(voters, datadir.MaxVoters+1))
 	c.Learner, c.Degraded, c.Applied, c.Zone = f.Bool(), f.Bool(), f.Uint64(), f.Text()
-	c.Gone, c.Vouched, c.Forgotten = decodeStringList[string](f), decodeStringList[string](f), decodeStringList[datadir.NodeID](f)
+	c.Gone = decodeStringList[string](f)
+	c.Vouched = decodeStringList[string](f)
+	c.Forgotten = decodeStringList[datadir.NodeID](f)
 	c.MaxEntryVersion = 1
 	if len(f.B) > 0 && f.Err == nil { // a node that omits the field supports version 1
 		c.MaxEntryVersion = uint16(min(f.Uint(), 1<<16-1))
@@ -81,7 +83,8 @@ func DecodePeerStatus(d *codec.Decoder) PeerStatus {
 	return c
 }
 
-// EncodeAnnouncement encodes a status. If the list of gone nodes is too long it is truncated, with current members first.
+// EncodeAnnouncement encodes a status. If the list of gone nodes is too long it is truncated, with current members
+// first.
 func EncodeAnnouncement(c PeerStatus, members []string) []byte {
 	if len(c.Gone) > maxPeers {
 		member := map[string]bool{}

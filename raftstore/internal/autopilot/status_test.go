@@ -34,8 +34,19 @@ func TestGolden(t *testing.T) {
 	}
 	a, b := datadir.NodeID("a#0123456789abcdef"), datadir.NodeID("b#fedcba9876543210")
 	c := PeerStatus{
-		ID: a, Addr: "10.0.0.1:7000", Cluster: datadir.ClusterID{9}, Expect: 3, Voters: 5, MaxEntryVersion: 2, Learner: true, Degraded: true,
-		Applied: 1234, Zone: "z", Gone: []string{"x"}, Vouched: []string{"y"}, Forgotten: []datadir.NodeID{b},
+		ID:              a,
+		Addr:            "10.0.0.1:7000",
+		Cluster:         datadir.ClusterID{9},
+		Expect:          3,
+		Voters:          5,
+		MaxEntryVersion: 2,
+		Learner:         true,
+		Degraded:        true,
+		Applied:         1234,
+		Zone:            "z",
+		Gone:            []string{"x"},
+		Vouched:         []string{"y"},
+		Forgotten:       []datadir.NodeID{b},
 	}
 	d := &codec.Decoder{B: golden("contact.v1", c.Append(nil))}
 	if got := DecodePeerStatus(d); d.End() != nil || !reflect.DeepEqual(got, c) {

@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
-// Announce sends this node's status and address to the leader. While no leader is known, it sends them to every node that
-// may know one.
+// Announce sends this node's status and address to the leader. While no leader is known, it sends them to every node
+// that may know one.
 func (b *Bootstrapper) Announce() {
 	leader, _ := b.Node.Leader()
 	msg := b.encodeOwnStatus(b.Node.OwnStatus())
@@ -46,8 +46,8 @@ func (b *Bootstrapper) Announce() {
 	}
 }
 
-// HandleAnnounce records a peer's status. It replies with this node's status, the leader, whether the peer was removed, and
-// the addresses of other peers.
+// HandleAnnounce records a peer's status. It replies with this node's status, the leader, whether the peer was removed,
+// and the addresses of other peers.
 func (b *Bootstrapper) HandleAnnounce(from datadir.NodeID, body []byte, reply rpc.ReplyFunc) {
 	d := &codec.Decoder{B: body}
 	c := autopilot.DecodePeerStatus(d)
@@ -104,7 +104,9 @@ func (b *Bootstrapper) handleAnnounceReply(by datadir.NodeID, msg []byte) {
 		b.Node.FailRemoved()
 		return
 	}
-	b.Peers.AddIndirectAddresses(time.Now(), slices.DeleteFunc(peerAddrs, func(a string) bool { return a == me.Addr })...)
+	b.Peers.AddIndirectAddresses(time.Now(), slices.DeleteFunc(peerAddrs, func(a string) bool {
+		return a == me.Addr
+	})...)
 	if !c.Cluster.IsZero() {
 		if err := b.joinCluster(c.Cluster); err != nil {
 			b.Node.FailStorage(err)

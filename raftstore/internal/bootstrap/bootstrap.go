@@ -1,7 +1,7 @@
 // Package bootstrap discovers peers and forms a cluster exactly once.
 //
-// announce.go exchanges the status of nodes, rules.go has the decisions of the protocol without I/O, and protocol.go sends
-// and handles its messages.
+// announce.go exchanges the status of nodes, rules.go has the decisions of the protocol without I/O, and protocol.go
+// sends and handles its messages.
 package bootstrap
 
 import (
@@ -86,10 +86,13 @@ func (b *Bootstrapper) DescribeNeed() string {
 	}
 	heard, voters := 0, b.Node.Voters()
 	if len(voters) == 0 {
-		return fmt.Sprintf("for a leader to add this node and to reach it at its advertised address, %s", b.RPC.Advertise())
+		return fmt.Sprintf("for a leader to add this node and to reach it at its advertised address, %s",
+			b.RPC.Advertise())
 	}
 	for _, id := range voters {
-		if id == b.Identity.Get().ID || slices.ContainsFunc(recent, func(c autopilot.PeerStatus) bool { return c.ID == id }) {
+		if id == b.Identity.Get().ID || slices.ContainsFunc(recent, func(c autopilot.PeerStatus) bool {
+			return c.ID == id
+		}) {
 			heard++
 		}
 	}

@@ -153,8 +153,8 @@ func (b *Bootstrapper) commitProposal(p *datadir.Proposal) error {
 	return nil
 }
 
-// joinCluster assigns a node that has no cluster to an existing one. A node that has accepted a proposal joins only that
-// proposal's cluster.
+// joinCluster assigns a node that has no cluster to an existing one. A node that has accepted a proposal joins only
+// that proposal's cluster.
 func (b *Bootstrapper) joinCluster(id datadir.ClusterID) error {
 	i := b.Identity.Get()
 	if !i.Cluster.IsZero() {

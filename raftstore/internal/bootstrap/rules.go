@@ -14,20 +14,23 @@ import (
 // Nodes that could form a cluster together never form two:
 //
 //   - Each node that expects N voters collects the peers that also expect N and have no cluster.
-//   - If it meets a peer without a cluster that expects another number, it forms none: two clusters are worse than none.
+//   - If it meets a peer without a cluster that expects another number, it forms none: two clusters are worse than
+//     none.
 //   - Of the N lowest names, the lowest proposes a random cluster ID and the N members with their IDs and addresses.
-//   - A node accepts if it has no cluster, expects N, is one of the members and has accepted no other proposal. It stores
-//     the proposal before it replies. Only the same proposer can replace it, with a higher ballot.
+//   - A node accepts if it has no cluster, expects N, is one of the members and has accepted no other proposal. It
+//     stores the proposal before it replies. Only the same proposer can replace it, with a higher ballot.
 //   - When all N have accepted, the proposer stores the cluster ID, starts its log with the configuration, and sends a
 //     commit to the others, which do the same. A member that misses the commit learns of it from any other member.
 //
-// So each initial member is bound to one cluster, and because Raft connections require equal cluster IDs, it votes in no
-// other. A proposer that has lost its directory is recognized by its new ID. Its proposal is dropped if all other members
-// report that they have no cluster.
+// So each initial member is bound to one cluster, and because Raft connections require equal cluster IDs, it votes in
+// no other. A proposer that has lost its directory is recognized by its new ID. Its proposal is dropped if all other
+// members report that they have no cluster.
 
 // nextProposal returns the proposal that this node should send now, or nil. existing reports that it is the one already
 // stored.
-func nextProposal(i datadir.Identity, self autopilot.PeerStatus, recent []autopilot.PeerStatus) (p *datadir.Proposal, existing bool) {
+func nextProposal(
+	i datadir.Identity, self autopilot.PeerStatus, recent []autopilot.PeerStatus,
+) (p *datadir.Proposal, existing bool) {
 	old := i.Proposal
 	members := initialMembers(self, recent)
 	switch {
@@ -88,14 +91,16 @@ func waitingReason(i datadir.Identity, self autopilot.PeerStatus, recent []autop
 		return describeMissingCluster(recent)
 	}
 	if c := findExpectMismatch(self, recent); c != nil {
-		return fmt.Sprintf("for all to expect the same number of nodes: here it is %d, %s expects %d", self.Expect, c.ID.Name(), c.Expect)
+		return fmt.Sprintf("for all to expect the same number of nodes: here it is %d, %s expects %d",
+			self.Expect, c.ID.Name(), c.Expect)
 	}
 	if p := i.Proposal; p != nil && p.Members[0].ID != self.ID {
 		return fmt.Sprintf("for %s to complete the cluster that it has proposed", p.Members[0].ID.Name())
 	}
 	ms := initialMembers(self, recent)
 	if ms == nil {
-		return fmt.Sprintf("for %d nodes that expect %d: met, besides this one, %s", self.Expect, self.Expect, describePeersMet(self, recent))
+		return fmt.Sprintf("for %d nodes that expect %d: met, besides this one, %s",
+			self.Expect, self.Expect, describePeersMet(self, recent))
 	}
 	if ms[0].ID != self.ID {
 		return fmt.Sprintf("for %s to propose a cluster", ms[0].ID.Name())
@@ -143,7 +148,9 @@ func describePeersMet(self autopilot.PeerStatus, recent []autopilot.PeerStatus) 
 }
 
 // refusalReason returns why p must be refused, or "" if it can be accepted.
-func refusalReason(i datadir.Identity, p *datadir.Proposal, self autopilot.PeerStatus, recent []autopilot.PeerStatus) string {
+func refusalReason(
+	i datadir.Identity, p *datadir.Proposal, self autopilot.PeerStatus, recent []autopilot.PeerStatus,
+) string {
 	if !i.Cluster.IsZero() {
 		if i.Cluster == p.Cluster {
 			return ""
@@ -156,7 +163,8 @@ func refusalReason(i datadir.Identity, p *datadir.Proposal, self autopilot.PeerS
 	if !slices.ContainsFunc(p.Members, func(m datadir.Member) bool { return m.ID == self.ID }) {
 		return "is not one of them"
 	}
-	if q := i.Proposal; q != nil && q.Cluster != p.Cluster && (q.Members[0].ID != p.Members[0].ID || q.Ballot >= p.Ballot) {
+	q := i.Proposal
+	if q != nil && q.Cluster != p.Cluster && (q.Members[0].ID != p.Members[0].ID || q.Ballot >= p.Ballot) {
 		return "has accepted another proposal"
 	}
 	for _, c := range recent {
@@ -170,9 +178,12 @@ func refusalReason(i datadir.Identity, p *datadir.Proposal, self autopilot.PeerS
 	return ""
 }
 
-// isProposalOrphaned reports whether the accepted proposal can never be committed, because its proposer lost its directory.
-// answersNow asks a node directly. A status alone proves nothing: it may be a late one from the proposer's predecessor.
-func isProposalOrphaned(i datadir.Identity, self autopilot.PeerStatus, recent []autopilot.PeerStatus, answersNow func(datadir.NodeID) bool) bool {
+// isProposalOrphaned reports whether the accepted proposal can never be committed, because its proposer lost its
+// directory. answersNow asks a node directly. A status alone proves nothing: it may be a late one from the proposer's
+// predecessor.
+func isProposalOrphaned(
+	i datadir.Identity, self autopilot.PeerStatus, recent []autopilot.PeerStatus, answersNow func(datadir.NodeID) bool,
+) bool {
 	p := i.Proposal
 	if p == nil || !i.Cluster.IsZero() || p.Members[0].ID == self.ID {
 		return false

@@ -15,8 +15,8 @@ import (
 
 func TestMain(m *testing.M) { leak.Main(m) }
 
-// A simulation of the protocol with lost, late and repeated messages, crashes and lost directories. All nodes that commit
-// choose the same cluster.
+// A simulation of the protocol with lost, late and repeated messages, crashes and lost directories. All nodes that
+// commit choose the same cluster.
 func TestFormNeverForks(t *testing.T) {
 	type peer struct {
 		datadir.Identity
@@ -40,7 +40,11 @@ func TestFormNeverForks(t *testing.T) {
 		recent := func(i int) *peer {
 			boots++
 			id := datadir.NodeID(fmt.Sprintf("n%d#%016x", i, boots))
-			return &peer{datadir.Identity{ID: id}, autopilot.PeerStatus{ID: id, Addr: fmt.Sprint("h:", i), Expect: expect}, map[datadir.NodeID]autopilot.PeerStatus{}}
+			return &peer{
+				datadir.Identity{ID: id},
+				autopilot.PeerStatus{ID: id, Addr: fmt.Sprint("h:", i), Expect: expect},
+				map[datadir.NodeID]autopilot.PeerStatus{},
+			}
 		}
 		ps := make([]*peer, expect+rng.Intn(2))
 		for i := range ps {
@@ -61,7 +65,9 @@ func TestFormNeverForks(t *testing.T) {
 			}
 			return out
 		}
-		isRunning := func(id datadir.NodeID) bool { return slices.ContainsFunc(ps, func(p *peer) bool { return p.ID == id }) }
+		isRunning := func(id datadir.NodeID) bool {
+			return slices.ContainsFunc(ps, func(p *peer) bool { return p.ID == id })
+		}
 		for step := range 400 {
 			now = now.Add(time.Second)
 			i := rng.Intn(len(ps))
@@ -153,7 +159,8 @@ func TestFormNeverForks(t *testing.T) {
 						}
 					}
 				case "commit":
-					if to.ID == m.id && to.Cluster.IsZero() && to.Proposal != nil && to.Proposal.Cluster == m.p.Cluster {
+					if to.ID == m.id && to.Cluster.IsZero() && to.Proposal != nil &&
+						to.Proposal.Cluster == m.p.Cluster {
 						commit(m.to, to.Proposal)
 					}
 				}
@@ -187,7 +194,11 @@ func TestWaitingReasons(t *testing.T) {
 	member := who("m", 3)
 	member.Cluster = datadir.NewClusterID()
 	a, b, c := who("a", 3), who("b", 3), who("c", 3)
-	p := &datadir.Proposal{Ballot: 1, Cluster: datadir.NewClusterID(), Members: []datadir.Member{{ID: a.ID, Addr: a.Addr}, {ID: b.ID, Addr: b.Addr}, {ID: c.ID, Addr: c.Addr}}}
+	p := &datadir.Proposal{
+		Ballot:  1,
+		Cluster: datadir.NewClusterID(),
+		Members: []datadir.Member{{ID: a.ID, Addr: a.Addr}, {ID: b.ID, Addr: b.Addr}, {ID: c.ID, Addr: c.Addr}},
+	}
 	for _, x := range []struct {
 		self  autopilot.PeerStatus
 		fresh []autopilot.PeerStatus
@@ -200,8 +211,14 @@ func TestWaitingReasons(t *testing.T) {
 		{a, []autopilot.PeerStatus{b, c}, datadir.Identity{}, true, "", "for b, c to accept a cluster"},
 		{b, []autopilot.PeerStatus{a, c}, datadir.Identity{}, false, "", "for a to propose a cluster"},
 		{b, []autopilot.PeerStatus{a, c}, datadir.Identity{Proposal: p}, false, "", "for a to complete the cluster that it has proposed"},
-		{a, []autopilot.PeerStatus{b, c, who("d", 2)}, datadir.Identity{}, false, "knows of a node that expects another number",
-			"for all to expect the same number of nodes: here it is 3, d expects 2"},
+		{
+			a,
+			[]autopilot.PeerStatus{b, c, who("d", 2)},
+			datadir.Identity{},
+			false,
+			"knows of a node that expects another number",
+			"for all to expect the same number of nodes: here it is 3, d expects 2",
+		},
 		{b, []autopilot.PeerStatus{a, c, who("d", 0)}, datadir.Identity{}, false, "", "for a to propose a cluster"},
 		{a, []autopilot.PeerStatus{b, c, member}, datadir.Identity{}, true, "knows of a cluster", "for b, c to accept a cluster"},
 		{who("a", 1), nil, datadir.Identity{}, true, "expects another number of nodes", "for itself to make a cluster of one"},
@@ -223,11 +240,17 @@ func TestWaitingReasons(t *testing.T) {
 }
 
 func TestLateStatusOfAPredecessorOrphansNoProposal(t *testing.T) {
-	const proposer, other, self = datadir.NodeID("a#0000000000000001"), datadir.NodeID("a#0000000000000002"), datadir.NodeID("b#0000000000000003")
-	accepted := datadir.Identity{ID: self, Proposal: &datadir.Proposal{Members: []datadir.Member{{ID: proposer}, {ID: self}}}}
+	const proposer, other, self = datadir.NodeID("a#0000000000000001"), datadir.NodeID("a#0000000000000002"),
+		datadir.NodeID("b#0000000000000003")
+	accepted := datadir.Identity{
+		ID:       self,
+		Proposal: &datadir.Proposal{Members: []datadir.Member{{ID: proposer}, {ID: self}}},
+	}
 	recent := []autopilot.PeerStatus{{ID: proposer}, {ID: other, ReceivedAt: time.Unix(1, 0)}}
 	for _, running := range []datadir.NodeID{proposer, other} {
-		got := isProposalOrphaned(accepted, autopilot.PeerStatus{ID: self}, recent, func(id datadir.NodeID) bool { return id == running })
+		got := isProposalOrphaned(accepted, autopilot.PeerStatus{ID: self}, recent, func(id datadir.NodeID) bool {
+			return id == running
+		})
 		if got != (running == other) {
 			t.Errorf("while %s runs: orphaned is %v", running, got)
 		}

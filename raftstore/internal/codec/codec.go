@@ -101,8 +101,8 @@ func (d *Decoder) Blob() []byte { return d.Bytes(d.Uint()) }
 // Text reads what AppendString wrote.
 func (d *Decoder) Text() string { return string(d.Blob()) }
 
-// Count reads a list's length. Each element takes at least one byte, so a length beyond the remaining input fails before the
-// caller allocates for it.
+// Count reads a list's length. Each element takes at least one byte, so a length beyond the remaining input fails
+// before the caller allocates for it.
 func (d *Decoder) Count() int {
 	n := d.Uint()
 	if n > uint64(len(d.B)) {

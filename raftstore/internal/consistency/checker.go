@@ -22,8 +22,8 @@ type Config struct {
 	Logger     *slog.Logger
 }
 
-// Checker hashes the states that the FSM freezes and compares the hashes with those of its peers. It is safe for concurrent
-// use.
+// Checker hashes the states that the FSM freezes and compares the hashes with those of its peers. It is safe for
+// concurrent use.
 type Checker struct {
 	cfg     Config
 	reports ReportSet
@@ -109,7 +109,8 @@ func (a *Checker) Run() {
 func (a *Checker) actOnVerdict(index uint64, final bool) {
 	v, others := a.reports.Evaluate(index, a.cfg.Self, a.cfg.Voters(), final)
 	if v == Diverged {
-		a.cfg.OnDiverged(fmt.Errorf("the state of %s at log index %d differs from that of the majority of voters", a.cfg.Self, index))
+		a.cfg.OnDiverged(fmt.Errorf("the state of %s at log index %d differs from that of the majority of voters",
+			a.cfg.Self, index))
 		return
 	}
 	if v != NoMajority && len(others) == 0 {

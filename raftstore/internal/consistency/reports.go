@@ -66,9 +66,11 @@ func (b *ReportSet) Add(id datadir.NodeID, r Report) {
 	}
 }
 
-// Evaluate returns the verdict on self for the check at index, and the voters that differ from the majority or, without a
-// majority, all voters that reported. final means that no more reports will arrive.
-func (b *ReportSet) Evaluate(index uint64, self datadir.NodeID, voters []datadir.NodeID, final bool) (v Verdict, others []datadir.NodeID) {
+// Evaluate returns the verdict on self for the check at index, and the voters that differ from the majority or, without
+// a majority, all voters that reported. final means that no more reports will arrive.
+func (b *ReportSet) Evaluate(
+	index uint64, self datadir.NodeID, voters []datadir.NodeID, final bool,
+) (v Verdict, others []datadir.NodeID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	own, ok := b.rounds[index][self]

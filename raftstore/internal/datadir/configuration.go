@@ -7,8 +7,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// RaftAddress returns the address that Raft's configuration stores for a node: its network address, '/' and its ID. Raft
-// requires distinct addresses, and a node whose disk was replaced returns at its old network address.
+// RaftAddress returns the address that Raft's configuration stores for a node: its network address, '/' and its ID.
+// Raft requires distinct addresses, and a node whose disk was replaced returns at its old network address.
 func RaftAddress(addr string, id NodeID) raft.ServerAddress {
 	return raft.ServerAddress(addr + "/" + string(id))
 }

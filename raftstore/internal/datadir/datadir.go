@@ -1,5 +1,5 @@
-// Package datadir manages a node's directory: its lock, identity file, log and snapshots. It also defines the IDs of nodes
-// and clusters, because an ID lives exactly as long as the directory that stores it.
+// Package datadir manages a node's directory: its lock, identity file, log and snapshots. It also defines the IDs of
+// nodes and clusters, because an ID lives exactly as long as the directory that stores it.
 package datadir
 
 import (
@@ -36,8 +36,8 @@ type Dir struct {
 	lock wal.Lock
 }
 
-// Open creates the directory if necessary, locks it and opens its files. name and cluster are the names of the node and its
-// cluster. On error nothing stays open.
+// Open creates the directory if necessary, locks it and opens its files. name and cluster are the names of the node and
+// its cluster. On error nothing stays open.
 func Open(fsys wal.FS, dir, name, cluster string, logger *slog.Logger) (*Dir, error) {
 	d := &Dir{}
 	if err := d.openFiles(fsys, dir, name, cluster, logger); err != nil {
@@ -73,7 +73,8 @@ func (d *Dir) openFiles(fsys wal.FS, dir, name, cluster string, logger *slog.Log
 	return d.checkLogAgainstSnapshot()
 }
 
-// checkLogAgainstSnapshot repairs or refuses inconsistencies between log, snapshots and identity that Raft would not notice.
+// checkLogAgainstSnapshot repairs or refuses inconsistencies between log, snapshots and identity that Raft would not
+// notice.
 func (d *Dir) checkLogAgainstSnapshot() error {
 	metas, err := d.Snapshots.List()
 	if err != nil {
@@ -85,7 +86,8 @@ func (d *Dir) checkLogAgainstSnapshot() error {
 	}
 	l := d.Log
 	if d.Identity.Get().Cluster.IsZero() && (l.Last() != 0 || newest != 0) {
-		// The cluster ID is stored before any log entry, so this identity was just created and the original file is missing.
+		// The cluster ID is stored before any log entry, so this identity was just created and the original file is
+		// missing.
 		return errors.New("the directory has a log or snapshots, but its identity file \"node\" is missing; to let the node rejoin, remove the whole directory")
 	}
 	switch {
@@ -100,7 +102,8 @@ func (d *Dir) checkLogAgainstSnapshot() error {
 	if d.Identity.Get().Recovering { // a damaged log may have been set aside
 		return nil
 	}
-	if _, ok := l.Stable(termKey); d.Identity.Get().LogStarted && !ok { // a snapshot does not help: the node's votes are lost
+	if _, ok := l.Stable(termKey); d.Identity.Get().LogStarted && !ok {
+		// A snapshot does not help: the node's votes are lost.
 		return errors.New("the log is missing; to let the node rejoin, remove the whole directory")
 	}
 	return nil
@@ -143,7 +146,7 @@ func (d *Dir) BootstrapLog(cfg *raft.Config, logs *logstore.Store, t raft.Transp
 	if err != nil || len(metas) > 0 || d.Log.Last() > 0 {
 		return err
 	}
-	// Raft refused because a term is stored. Either the node crashed between Raft's two writes (term, then entry), or it has
-	// voted since. The first entry is the same on all members.
+	// Raft refused because a term is stored. Either the node crashed between Raft's two writes (term, then entry), or
+	// it has voted since. The first entry is the same on all members.
 	return logs.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(c)})
 }

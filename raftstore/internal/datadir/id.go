@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// NodeID identifies a node for as long as its directory exists: its name, '#' and a random number. Raft votes for IDs, so a
-// node with a wiped disk cannot vote twice in a term, and a node that takes over an address inherits no vote.
+// NodeID identifies a node for as long as its directory exists: its name, '#' and a random number. Raft votes for IDs,
+// so a node with a wiped disk cannot vote twice in a term, and a node that takes over an address inherits no vote.
 type NodeID string
 
 // Name is the node's name.

@@ -95,8 +95,8 @@ type IdentityFile struct {
 	current Identity
 }
 
-// OpenIdentity reads or creates the identity file in a directory that the caller has locked. name and cluster are the names
-// of the node and its cluster.
+// OpenIdentity reads or creates the identity file in a directory that the caller has locked. name and cluster are the
+// names of the node and its cluster.
 func OpenIdentity(fsys wal.FS, dir, name, cluster string) (*IdentityFile, error) {
 	f := &IdentityFile{fs: fsys, dir: dir, writeLock: make(chan struct{}, 1)}
 	b, err := readSmallFile(fsys, f.identityPath())

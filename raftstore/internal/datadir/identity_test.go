@@ -37,7 +37,8 @@ func TestIdentitySurvives(t *testing.T) {
 			t.Fatal(name, err)
 		}
 		got := g.Get()
-		if got.ID != id || got.Cluster != p.Cluster || !got.LogStarted || got.Proposal.Ballot != 3 || !slices.Equal(got.Proposal.Members, p.Members) {
+		if got.ID != id || got.Cluster != p.Cluster || !got.LogStarted || got.Proposal.Ballot != 3 ||
+			!slices.Equal(got.Proposal.Members, p.Members) {
 			t.Errorf("%s: %+v", name, got)
 		}
 		if _, err := OpenIdentity(next, "dir", "b", "c"); !errors.Is(err, ErrForeign) {
@@ -84,7 +85,10 @@ func TestIdentityCrash(t *testing.T) {
 }
 
 func TestDamagedIdentity(t *testing.T) {
-	i := Identity{ID: "a#0123456789abcdef", Proposal: &Proposal{Ballot: 1, Cluster: NewClusterID(), Members: []Member{{"a#0123456789abcdef", "x:1"}}}}
+	i := Identity{
+		ID:       "a#0123456789abcdef",
+		Proposal: &Proposal{Ballot: 1, Cluster: NewClusterID(), Members: []Member{{"a#0123456789abcdef", "x:1"}}},
+	}
 	good := i.encodeFile()
 	for k := range good {
 		bad := slices.Clone(good)
@@ -104,7 +108,15 @@ func TestDamagedIdentity(t *testing.T) {
 }
 
 func TestBadName(t *testing.T) {
-	for s, ok := range map[string]bool{"a": true, "A-1_b.c": true, "": false, "a b": false, "a#b": false, "ä": false, string(make([]byte, 64)): false} {
+	for s, ok := range map[string]bool{
+		"a":                      true,
+		"A-1_b.c":                true,
+		"":                       false,
+		"a b":                    false,
+		"a#b":                    false,
+		"ä":                      false,
+		string(make([]byte, 64)): false,
+	} {
 		if got := CheckNodeName(s) == ""; got != ok {
 			t.Errorf("%q: %v", s, got)
 		}
@@ -112,7 +124,11 @@ func TestBadName(t *testing.T) {
 }
 
 func FuzzProposal(f *testing.F) {
-	p := &Proposal{Ballot: 1, Cluster: NewClusterID(), Members: []Member{{"a#0123456789abcdef", "x:1"}, {"b#0123456789abcdef", "y:1"}}}
+	p := &Proposal{
+		Ballot:  1,
+		Cluster: NewClusterID(),
+		Members: []Member{{"a#0123456789abcdef", "x:1"}, {"b#0123456789abcdef", "y:1"}},
+	}
 	f.Add(p.Append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		d := &codec.Decoder{B: b}

@@ -43,7 +43,8 @@ func DecodeProposal(d *codec.Decoder) *Proposal {
 	}
 	for k := range n {
 		p.Members = append(p.Members, Member{NodeID(d.Text()), d.Text()})
-		if !p.Members[k].ID.Valid() || p.Members[k].Addr == "" || k > 0 && p.Members[k-1].ID.Name() >= p.Members[k].ID.Name() {
+		if !p.Members[k].ID.Valid() || p.Members[k].Addr == "" ||
+			k > 0 && p.Members[k-1].ID.Name() >= p.Members[k].ID.Name() {
 			d.Fail()
 		}
 		if d.Err != nil {

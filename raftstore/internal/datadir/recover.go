@@ -84,8 +84,8 @@ func (d *Dir) Replay() (*Contents, error) {
 }
 
 // Recover turns the directory into the only node of a new cluster, which has c, from Replay, and is reachable at addr.
-// Node and cluster get new IDs, so that old and new nodes refuse each other. An interrupted Recover must be repeated; until
-// then the directory is marked as recovering.
+// Node and cluster get new IDs, so that old and new nodes refuse each other. An interrupted Recover must be repeated;
+// until then the directory is marked as recovering.
 func (d *Dir) Recover(c *Contents, addr string) error {
 	if err := d.beginRecovery(c, addr); err != nil {
 		return err
@@ -95,8 +95,8 @@ func (d *Dir) Recover(c *Contents, addr string) error {
 
 // beginRecovery gives the directory and c new IDs, and saves c as a snapshot. After that the log is not needed.
 func (d *Dir) beginRecovery(c *Contents, addr string) error {
-	// Store the mark and the new IDs first. The snapshot below contains entries that the old cluster may never commit, so
-	// the directory must have left that cluster by then.
+	// Store the mark and the new IDs first. The snapshot below contains entries that the old cluster may never commit,
+	// so the directory must have left that cluster by then.
 	err := d.Identity.Update(func(i *Identity) {
 		if !i.Recovering {
 			i.ID, i.Cluster = NewNodeID(i.ID.Name()), NewClusterID()

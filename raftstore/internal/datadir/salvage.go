@@ -25,7 +25,8 @@ type DamagedDir struct {
 	log wal.Config
 }
 
-// OpenDamaged reads the newest snapshot and the sound part of the log, and changes neither. The arguments are those of Open.
+// OpenDamaged reads the newest snapshot and the sound part of the log, and changes neither. The arguments are those of
+// Open.
 func OpenDamaged(fsys wal.FS, dir, name, cluster string, logger *slog.Logger) (*DamagedDir, error) {
 	d := &DamagedDir{log: wal.Config{Dir: filepath.Join(dir, "wal"), FS: fsys, Logger: logger}}
 	err := d.dir.lockAndIdentify(fsys, dir, name, cluster)
@@ -84,7 +85,8 @@ func (d *DamagedDir) Recover(addr string) (err error) {
 	return d.dir.finishRecovery(d.Contents)
 }
 
-// setSegmentsAside goes from the newest to the oldest, so that a crash cannot leave what is behind the damage as a valid log.
+// setSegmentsAside goes from the newest to the oldest, so that a crash cannot leave what is behind the damage as a
+// valid log.
 func (d *DamagedDir) setSegmentsAside() error {
 	names, err := d.log.FS.List(d.log.Dir)
 	if err != nil {

@@ -1,7 +1,7 @@
 package datadir
 
-// Verdict is a finding about a node that outlasts its restarts. It is a named value of the log, which older versions ignore.
-// The value is the node's ID, so the new ID that Recover assigns ends it.
+// Verdict is a finding about a node that outlasts its restarts. It is a named value of the log, which older versions
+// ignore. The value is the node's ID, so the new ID that Recover assigns ends it.
 type Verdict string
 
 // The verdicts.

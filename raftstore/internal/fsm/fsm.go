@@ -46,8 +46,8 @@ type FSM struct {
 const (
 	maxRetainedViews = 64 // bounds the memory that a lagging hub pins
 
-	// Publishing a view forces the next batch to copy the tree nodes that it changes. So while at least catchUpLag committed
-	// entries remain to be applied, only one batch in maxUnpublished publishes a view.
+	// Publishing a view forces the next batch to copy the tree nodes that it changes. So while at least catchUpLag
+	// committed entries remain to be applied, only one batch in maxUnpublished publishes a view.
 	catchUpLag, maxUnpublished = 64, 4
 )
 
@@ -117,7 +117,8 @@ func (m *FSM) publishView() {
 // checkEntryVersion returns an error if the cluster writes entries of a version that this node does not support.
 func (m *FSM) checkEntryVersion(st *mvcc.State) error {
 	if v := st.Version(); v > m.MaxVersion {
-		return fmt.Errorf("%w: the cluster writes log entries of version %d, this node knows those up to %d", mvcc.ErrVersion, v, m.MaxVersion)
+		return fmt.Errorf("%w: the cluster writes log entries of version %d, this node knows those up to %d",
+			mvcc.ErrVersion, v, m.MaxVersion)
 	}
 	return nil
 }
@@ -125,7 +126,8 @@ func (m *FSM) checkEntryVersion(st *mvcc.State) error {
 // Apply implements raft.FSM. Raft calls ApplyBatch instead.
 func (m *FSM) Apply(l *raft.Log) any { return m.ApplyBatch([]*raft.Log{l})[0] }
 
-// ApplyBatch applies entries and publishes a view before it notifies local callers, so that they can read their own writes.
+// ApplyBatch applies entries and publishes a view before it notifies local callers, so that they can read their own
+// writes.
 func (m *FSM) ApplyBatch(logs []*raft.Log) []any {
 	var notifications []func()
 	session, nonce := m.Out.Session()
@@ -195,8 +197,8 @@ func (m *FSM) isCatchingUp(index uint64) bool {
 	return committed != nil && (*committed)() >= index+catchUpLag
 }
 
-// WaitApplied returns a view that includes a log index. It fails with ctx's error, or with clusterparts.ErrClosed when done
-// is closed.
+// WaitApplied returns a view that includes a log index. It fails with ctx's error, or with clusterparts.ErrClosed when
+// done is closed.
 func (m *FSM) WaitApplied(ctx context.Context, done <-chan struct{}, index uint64) (*mvcc.View, error) {
 	err := m.applied.Wait(ctx, done, index, func() uint64 { return m.View().Applied })
 	return m.View(), err

@@ -14,7 +14,12 @@ import (
 
 // TestPassed checks that a lagging hub still sees the writes before a compaction, so that its watchers are not reset.
 func TestPassed(t *testing.T) {
-	m := New(Config{Out: proposals.NewQueue(), MaxVersion: ^uint16(0), OnLeases: func([]int64, bool) {}, OnFault: func(err error) { t.Fatal(err) }})
+	m := New(Config{
+		Out:        proposals.NewQueue(),
+		MaxVersion: ^uint16(0),
+		OnLeases:   func([]int64, bool) {},
+		OnFault:    func(err error) { t.Fatal(err) },
+	})
 	index := uint64(0)
 	apply := func(session, seq uint64, op []byte) {
 		index++
@@ -39,7 +44,9 @@ func TestPassed(t *testing.T) {
 		t.Errorf("%d views were kept", n)
 	}
 	views := m.TakeViews()
-	if len(m.retained) != 0 || !slices.IsSortedFunc(views, func(a, b *mvcc.View) int { return int(a.Rev) - int(b.Rev) }) {
+	if len(m.retained) != 0 || !slices.IsSortedFunc(views, func(a, b *mvcc.View) int {
+		return int(a.Rev) - int(b.Rev)
+	}) {
 		t.Error("not those that passed")
 	}
 	for _, v := range views {
@@ -56,7 +63,12 @@ func TestPassed(t *testing.T) {
 
 // TestCatchesUp checks that a node with a backlog publishes views only periodically, and the final one immediately.
 func TestCatchesUp(t *testing.T) {
-	m := New(Config{Out: proposals.NewQueue(), MaxVersion: ^uint16(0), OnLeases: func([]int64, bool) {}, OnFault: func(err error) { t.Fatal(err) }})
+	m := New(Config{
+		Out:        proposals.NewQueue(),
+		MaxVersion: ^uint16(0),
+		OnLeases:   func([]int64, bool) {},
+		OnFault:    func(err error) { t.Fatal(err) },
+	})
 	const all = 1000
 	m.RaftStarted(func() uint64 { return all })
 	views, last := 0, m.View()

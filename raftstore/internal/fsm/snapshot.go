@@ -16,8 +16,8 @@ const (
 	maxThrottlePause = 100 * time.Millisecond
 )
 
-// throttledWriter pauses after each piece for as long as the piece took. A snapshot thus uses at most half of a disk and a
-// CPU, which requests need too.
+// throttledWriter pauses after each piece for as long as the piece took. A snapshot thus uses at most half of a disk
+// and a CPU, which requests need too.
 type throttledWriter struct {
 	to      io.Writer
 	written int
@@ -37,8 +37,8 @@ func (p *throttledWriter) Write(b []byte) (int, error) {
 	return n, nil
 }
 
-// SnapshotThreshold returns the log size, slightly above base, at which a node takes a snapshot. It grows with the node's
-// rank among all nodes, so that snapshots are staggered and writes continue at the speed of the other nodes.
+// SnapshotThreshold returns the log size, slightly above base, at which a node takes a snapshot. It grows with the
+// node's rank among all nodes, so that snapshots are staggered and writes continue at the speed of the other nodes.
 func SnapshotThreshold(base int64, rank, nodes int) int64 {
 	return base + base/4*int64(max(rank, 0))/int64(max(nodes, 1))
 }

@@ -35,8 +35,8 @@ func (c *callBatcher) Add(request Request) *Call {
 	return call
 }
 
-// Next returns the batch to send and the function that completes its calls. It returns nil if nothing is queued or too many
-// batches are in flight.
+// Next returns the batch to send and the function that completes its calls. It returns nil if nothing is queued or too
+// many batches are in flight.
 func (c *callBatcher) Next() (requests []Request, answered func([]Response, error)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

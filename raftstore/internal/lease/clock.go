@@ -7,8 +7,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
-// CheckpointInterval is how often a lease's remaining TTL is written to the log. Shorter leases are never checkpointed: each
-// change of leader restores their full TTL.
+// CheckpointInterval is how often a lease's remaining TTL is written to the log. Shorter leases are never checkpointed:
+// each change of leader restores their full TTL.
 const CheckpointInterval = 5 * time.Minute
 
 // Clock holds a leader's lease timers for one term.
@@ -29,8 +29,8 @@ type leaseTimer struct {
 	checkpointing bool // a checkpoint was proposed and is not known to be applied
 }
 
-// NewClock starts a term, giving each lease the remaining TTL that the log records. margin is the longest a holder needs to
-// notice an expiry. n is the approximate number of leases; the cost is O(n).
+// NewClock starts a term, giving each lease the remaining TTL that the log records. margin is the longest a holder
+// needs to notice an expiry. n is the approximate number of leases; the cost is O(n).
 func NewClock(term uint64, margin time.Duration, now time.Time, n int, leases iter.Seq[mvcc.Lease]) *Clock {
 	c := &Clock{Term: term, margin: margin, leases: make(map[int64]leaseTimer, n)}
 	c.expiries.Grow(n)
@@ -51,8 +51,8 @@ func NewClock(term uint64, margin time.Duration, now time.Time, n int, leases it
 	return c
 }
 
-// newLeaseTimer returns a timer that expires after rest plus a grace period, which covers clock drift and the time that the
-// holder needs to notice the expiry.
+// newLeaseTimer returns a timer that expires after rest plus a grace period, which covers clock drift and the time that
+// the holder needs to notice the expiry.
 func (c *Clock) newLeaseTimer(now time.Time, l mvcc.Lease, rest time.Duration) leaseTimer {
 	return leaseTimer{serial: l.Serial, ttl: l.TTL, end: now.Add(rest + c.gracePeriod(l.TTL))}
 }
@@ -91,10 +91,12 @@ func (c *Clock) ensureTracked(now time.Time, l mvcc.Lease) leaseTimer {
 	return st
 }
 
-// Respond answers requests from the current state, which get reads, and renews leases to their full TTL. resets lists the
-// leases for which the log records less: the caller must clear their checkpoints through the log and then repeat the
-// requests.
-func (c *Clock) Respond(now time.Time, requests []Request, get func(id int64) (mvcc.Lease, bool)) (responses []Response, resets []mvcc.LeaseRef) {
+// Respond answers requests from the current state, which get reads, and renews leases to their full TTL. resets lists
+// the leases for which the log records less: the caller must clear their checkpoints through the log and then repeat
+// the requests.
+func (c *Clock) Respond(
+	now time.Time, requests []Request, get func(id int64) (mvcc.Lease, bool),
+) (responses []Response, resets []mvcc.LeaseRef) {
 	responses = make([]Response, len(requests))
 	for i, a := range requests {
 		l, ok := get(a.ID)
@@ -120,9 +122,11 @@ func (c *Clock) Respond(now time.Time, requests []Request, get func(id int64) (m
 	return responses, resets
 }
 
-// DueExpiries returns up to n leases whose expiry must be proposed, and returns each again after retry. Their total weight
-// stays within budget, unless the first alone exceeds it, because applying a large entry delays all others.
-func (c *Clock) DueExpiries(now time.Time, retry time.Duration, n, budget int, weigh func(id int64, budget int) int) (expired []mvcc.LeaseRef) {
+// DueExpiries returns up to n leases whose expiry must be proposed, and returns each again after retry. Their total
+// weight stays within budget, unless the first alone exceeds it, because applying a large entry delays all others.
+func (c *Clock) DueExpiries(
+	now time.Time, retry time.Duration, n, budget int, weigh func(id int64, budget int) int,
+) (expired []mvcc.LeaseRef) {
 	for len(expired) < n {
 		id, at, ok := c.expiries.First()
 		if !ok || !now.After(at) {
@@ -141,8 +145,8 @@ func (c *Clock) DueExpiries(now time.Time, retry time.Duration, n, budget int, w
 	return expired
 }
 
-// DueCheckpoints returns the remaining TTLs of up to n long leases that must be written to the log. These leases cannot be
-// renewed until they are passed to [Clock.CheckpointDone].
+// DueCheckpoints returns the remaining TTLs of up to n long leases that must be written to the log. These leases cannot
+// be renewed until they are passed to [Clock.CheckpointDone].
 func (c *Clock) DueCheckpoints(now time.Time, n int) (marks []mvcc.LeaseRef) {
 	for len(marks) < n {
 		id, at, ok := c.checkpoints.First()

@@ -12,7 +12,8 @@ const (
 	maxKeysPerEntry   = 8 * 1024 // keys deleted by an entry that expires more than one lease
 )
 
-// Batch is a list of requests to the leader of a term. Reply is called once, with ok false if that leader cannot answer.
+// Batch is a list of requests to the leader of a term. Reply is called once, with ok false if that leader cannot
+// answer.
 type Batch struct {
 	Term     uint64
 	Requests []Request
@@ -21,9 +22,9 @@ type Batch struct {
 	resets []mvcc.LeaseRef // leases whose checkpoints must be cleared first
 }
 
-// Leader expires, renews and checkpoints leases while this node leads. It is safe for concurrent use, but only one goroutine
-// may call Tick. A term argument is the term in which this node leads and has applied its first entry, or 0; now must be
-// read after the term.
+// Leader expires, renews and checkpoints leases while this node leads. It is safe for concurrent use, but only one
+// goroutine may call Tick. A term argument is the term in which this node leads and has applied its first entry, or 0;
+// now must be read after the term.
 type Leader struct {
 	view   func() *mvcc.View
 	margin time.Duration
@@ -72,8 +73,8 @@ func (l *Leader) syncClock(now time.Time) *mvcc.View {
 	return v
 }
 
-// Respond answers a batch immediately or, if it renews checkpointed leases, after a later Tick. kick asks the caller to run
-// Tick soon.
+// Respond answers a batch immediately or, if it renews checkpointed leases, after a later Tick. kick asks the caller to
+// run Tick soon.
 func (l *Leader) Respond(term uint64, now time.Time, q *Batch) (kick bool) {
 	l.mu.Lock()
 	if term == 0 || term != q.Term || l.clock == nil || l.clock.Term != term {
@@ -129,10 +130,11 @@ func (l *Leader) Tick(term uint64, now time.Time) (w Work) {
 	}
 	defer l.mu.Unlock()
 	v := l.syncClock(now)
-	w.Expired = l.clock.DueExpiries(now, 8*l.margin, maxLeasesPerEntry, maxKeysPerEntry, func(id int64, budget int) (n int) {
-		v.Attached(id, func(string) bool { n++; return n <= budget })
-		return n
-	})
+	w.Expired = l.clock.DueExpiries(now, 8*l.margin, maxLeasesPerEntry, maxKeysPerEntry,
+		func(id int64, budget int) (n int) {
+			v.Attached(id, func(string) bool { n++; return n <= budget })
+			return n
+		})
 	if l.checkpointing { // one at a time, so that checkpoints cannot be reordered
 		return w
 	}

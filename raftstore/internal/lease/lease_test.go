@@ -41,14 +41,23 @@ type simNode struct {
 const spare = 250 * time.Millisecond
 
 func newSim(t *testing.T, seed, nodes int) *sim {
-	s := &sim{t: t, seed: seed, rng: rand.New(rand.NewSource(int64(seed))), state: mvcc.New(), owner: map[int64]*simNode{}}
+	s := &sim{
+		t:     t,
+		seed:  seed,
+		rng:   rand.New(rand.NewSource(int64(seed))),
+		state: mvcc.New(),
+		owner: map[int64]*simNode{},
+	}
 	if id, err := s.state.ApplyGroup(1, 1, mvcc.Group{Seq: 1}, nil); id != 1 || err != nil {
 		t.Fatal(id, err)
 	}
 	view := func() *mvcc.View { return s.state.View() }
 	for i := range nodes {
 		s.nodes = append(s.nodes, &simNode{
-			s: s, rate: 1 + float64(s.rng.Intn(9)-4)/1e4, began: time.Unix(int64(i)*1e6, 0), lead: NewLeader(view, spare),
+			s:     s,
+			rate:  1 + float64(s.rng.Intn(9)-4)/1e4,
+			began: time.Unix(int64(i)*1e6, 0),
+			lead:  NewLeader(view, spare),
 		})
 	}
 	s.elect(s.nodes[0])
@@ -135,7 +144,8 @@ func (s *sim) check() {
 		n.renewer.TakeExpired(n.now())
 		for id, o := range n.renewer.leases {
 			if _, ok := v.Lease(id); !ok {
-				s.t.Fatalf("seed %d: lease %d of %v has ended at %v, and its holder does not know", s.seed, id, o.ttl, s.at)
+				s.t.Fatalf("seed %d: lease %d of %v has ended at %v, and its holder does not know",
+					s.seed, id, o.ttl, s.at)
 			}
 		}
 	}
@@ -168,15 +178,20 @@ var errNone = errors.New("none")
 func (s *sim) left(id int64) (time.Duration, error) {
 	l := s.leader()
 	left, err := time.Duration(0), errNone
-	l.lead.Respond(l.term, l.now(), &Batch{Term: l.term, Requests: []Request{{ID: id, ReadOnly: true}}, Reply: func(a []Response, ok bool) {
-		if ok && a[0].TTL > 0 {
-			left, err = a[0].Left, nil
-		}
-	}})
+	l.lead.Respond(l.term, l.now(), &Batch{
+		Term:     l.term,
+		Requests: []Request{{ID: id, ReadOnly: true}},
+		Reply: func(a []Response, ok bool) {
+			if ok && a[0].TTL > 0 {
+				left, err = a[0].Left, nil
+			}
+		},
+	})
 	return left, err
 }
 
-// TestNeverEarly checks that no lease expires while its holder considers it valid, and that all expire without renewals.
+// TestNeverEarly checks that no lease expires while its holder considers it valid, and that all expire without
+// renewals.
 func TestNeverEarly(t *testing.T) {
 	ends, marks := 0, 0
 	for seed := range scale.Seeds(t, 400) { // a unit costs about 2 ms
@@ -297,7 +312,11 @@ func TestRenewDuringCheckpoint(t *testing.T) {
 	s.at += 30 * time.Minute
 	l.tick() // proposes that half an hour is left
 	answered := false
-	q := &Batch{Term: s.term, Requests: []Request{{ID: 1}}, Reply: func(a []Response, ok bool) { answered = ok && a[0].Left == time.Hour }}
+	q := &Batch{
+		Term:     s.term,
+		Requests: []Request{{ID: 1}},
+		Reply:    func(a []Response, ok bool) { answered = ok && a[0].Left == time.Hour },
+	}
 	for l.lead.Respond(s.term, l.now(), q); !answered; l.tick() {
 		l.commit()
 	}

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Renewer tracks the leases that this node keeps alive: when each must be renewed, and until when it is certainly valid.
-// Each lease has a handle of the caller's. The zero value is empty. It is safe for concurrent use.
+// Renewer tracks the leases that this node keeps alive: when each must be renewed, and until when it is certainly
+// valid. Each lease has a handle of the caller's. The zero value is empty. It is safe for concurrent use.
 type Renewer struct {
 	mu       sync.Mutex
 	closed   bool
@@ -67,11 +67,12 @@ func (b *Renewer) TakeExpired(now time.Time) (expired []any, next time.Time) {
 	}
 }
 
-// MaxRenewalsPerMessage bounds a message to the leader. After a time without a leader, all leases of a node are due at once.
+// MaxRenewalsPerMessage bounds a message to the leader. After a time without a leader, all leases of a node are due at
+// once.
 const MaxRenewalsPerMessage = 1 << 16
 
-// DueRenewals returns keep-alive requests for the leases that have used up a third of their TTL. A lease is returned again
-// every retry until it is renewed. Leases beyond MaxRenewalsPerMessage are left for the next call.
+// DueRenewals returns keep-alive requests for the leases that have used up a third of their TTL. A lease is returned
+// again every retry until it is renewed. Leases beyond MaxRenewalsPerMessage are left for the next call.
 func (b *Renewer) DueRenewals(now time.Time, retry time.Duration) (requests []Request) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -14,14 +14,14 @@ var (
 	ErrDenied = errors.New("lease request refused: not permitted")
 )
 
-// Router sends lease requests to the leader, and serves them when this node leads. Set its fields before use. It is safe for
-// concurrent use.
+// Router sends lease requests to the leader, and serves them when this node leads. Set its fields before use. It is
+// safe for concurrent use.
 type Router struct {
 	Leader *Leader
 	// Leading returns the term in which this node leads and has applied its first entry, or 0.
 	Leading func() uint64
-	// Confirm calls then(true) once it is certain that no later leader had been elected at the time of the call, and this
-	// node has applied all writes acknowledged by then. Otherwise it calls then(false).
+	// Confirm calls then(true) once it is certain that no later leader had been elected at the time of the call, and
+	// this node has applied all writes acknowledged by then. Otherwise it calls then(false).
 	Confirm func(then func(ok bool))
 	// Send sends a batch and returns true if the leader is another node.
 	Send func(body []byte, answer func(body []byte, err error)) bool
@@ -83,8 +83,8 @@ func (d *Router) Handle(body []byte, permitted func(Request) bool, reply func(bo
 	})
 }
 
-// respondAsLeader answers after a leadership check that began after the requests arrived. That proves that no later leader
-// can have expired the leases.
+// respondAsLeader answers after a leadership check that began after the requests arrived. That proves that no later
+// leader can have expired the leases.
 func (d *Router) respondAsLeader(requests []Request, done func([]Response, error)) {
 	q := &Batch{Term: d.Leading(), Requests: requests, Reply: func(responses []Response, ok bool) {
 		if !ok {

@@ -15,8 +15,8 @@ type Request struct {
 // Response is a lease's granted and remaining TTL. TTL is 0 if the lease does not exist or is about to expire.
 type Response struct{ TTL, Left time.Duration }
 
-// On the wire, a batch is a uvarint count followed by its elements. A request is a uvarint ID and a byte, 1 for ReadOnly. A
-// response is TTL and Left as uvarints, in nanoseconds.
+// On the wire, a batch is a uvarint count followed by its elements. A request is a uvarint ID and a byte, 1 for
+// ReadOnly. A response is TTL and Left as uvarints, in nanoseconds.
 
 // AppendRequests encodes a batch of requests.
 func AppendRequests(b []byte, requests []Request) []byte {

@@ -5,7 +5,8 @@ import (
 	"errors"
 )
 
-// Lifetime records that a lock or lease has ended, and why. It is a context that ends then. It is safe for concurrent use.
+// Lifetime records that a lock or lease has ended, and why. It is a context that ends then. It is safe for concurrent
+// use.
 type Lifetime struct {
 	context.Context
 	cancel context.CancelCauseFunc

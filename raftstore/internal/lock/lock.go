@@ -1,8 +1,8 @@
 // Package lock derives the holder of a lock from the keys of a store.
 //
-// Each client that holds or waits for a lock is a contender: it has a key that is named after the lock and its lease, and is
-// attached to that lease. The contender with the oldest key holds the lock, and that key's create revision is the fencing
-// token. Keys that are not attached to the lease in their name are ignored.
+// Each client that holds or waits for a lock is a contender: it has a key that is named after the lock and its lease,
+// and is attached to that lease. The contender with the oldest key holds the lock, and that key's create revision is
+// the fencing token. Keys that are not attached to the lease in their name are ignored.
 package lock
 
 import (
@@ -43,8 +43,8 @@ func (p Contender) ExistsIn(v *mvcc.View) bool {
 	return k.Exists() && k.Create() == p.Token && k.Lease() == p.Lease
 }
 
-// Predecessors returns the contenders created before token, oldest first. Revisions only grow, so the list can only shrink
-// later, unless a client attaches an existing key to a lease, which Lock never does.
+// Predecessors returns the contenders created before token, oldest first. Revisions only grow, so the list can only
+// shrink later, unless a client attaches an existing key to a lease, which Lock never does.
 func Predecessors(v *mvcc.View, name string, token uint64) (contenders []Contender) {
 	v.Walk(mvcc.PrefixSpan(Prefix(name)), v.Rev, false, func(k mvcc.Version) bool {
 		if k.Create() < token && k.Key() == Key(name, k.Lease()) {
@@ -56,8 +56,8 @@ func Predecessors(v *mvcc.View, name string, token uint64) (contenders []Contend
 	return contenders
 }
 
-// TrimDeparted drops contenders that no longer exist from the end of the list. A waiter only needs to watch the last one
-// that remains.
+// TrimDeparted drops contenders that no longer exist from the end of the list. A waiter only needs to watch the last
+// one that remains.
 func TrimDeparted(v *mvcc.View, contenders []Contender) []Contender {
 	for len(contenders) > 0 && !contenders[len(contenders)-1].ExistsIn(v) {
 		contenders = contenders[:len(contenders)-1]

@@ -13,8 +13,8 @@ import (
 
 func TestMain(m *testing.M) { leak.Main(m) }
 
-// TestContenders compares contenders and holderTracker with the definition: the holder has the oldest key that is attached
-// to the lease in its name.
+// TestContenders compares contenders and holderTracker with the definition: the holder has the oldest key that is
+// attached to the lease in its name.
 func TestContenders(t *testing.T) {
 	for seed := range scale.Seeds(t, 100) { // a unit costs less than 1 ms
 		rng := rand.New(rand.NewSource(int64(seed)))
@@ -26,7 +26,11 @@ func TestContenders(t *testing.T) {
 		apply := func(op []byte) {
 			seq++
 			entry := append(mvcc.AppendGroup(mvcc.AppendEntry(nil, mvcc.EntryVersion), 1, seq, 1), op...)
-			if err := mvcc.DecodeEntry(entry, mvcc.EntryVersion, func(g mvcc.Group) error { _, err := st.ApplyGroup(seq, 1, g, nil); return err }); err != nil {
+			err := mvcc.DecodeEntry(entry, mvcc.EntryVersion, func(g mvcc.Group) error {
+				_, err := st.ApplyGroup(seq, 1, g, nil)
+				return err
+			})
+			if err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -98,7 +102,9 @@ func TestContenders(t *testing.T) {
 			if len(waiting) == 0 {
 				waiting = Predecessors(v, "l", v.Rev+1)
 			}
-			left := slices.DeleteFunc(slices.Clone(waiting), func(p Contender) bool { return !slices.Contains(want, p) })
+			left := slices.DeleteFunc(slices.Clone(waiting), func(p Contender) bool {
+				return !slices.Contains(want, p)
+			})
 			waiting = TrimDeparted(v, waiting)
 			if (len(waiting) == 0) != (len(left) == 0) {
 				t.Fatalf("seed %d: %v are left, want %v", seed, waiting, left)

@@ -54,8 +54,8 @@ func (b *holderTracker) Synced() {
 	}
 }
 
-// Holder returns the holder's token (0 if the lock is free) and value, and whether either has changed since the last call.
-// No change is reported while a snapshot is being received.
+// Holder returns the holder's token (0 if the lock is free) and value, and whether either has changed since the last
+// call. No change is reported while a snapshot is being received.
 func (b *holderTracker) Holder() (token uint64, value []byte, changed bool) {
 	if b.next != nil {
 		return b.holder.token, b.holder.value, false
@@ -71,11 +71,15 @@ func (b *holderTracker) Holder() (token uint64, value []byte, changed bool) {
 	return first.token, first.value, changed
 }
 
-// Observe yields the holder of a lock, and then every change of the holder or its value, given a watch of the lock's keys.
-// unpack extracts the fields of a watched value. Observe returns when yield returns false, or after yielding the watch's
-// error.
-func Observe[T any](name string, watch iter.Seq2[clusterparts.Event[T], error], unpack func(T) (lease int64, token uint64, value []byte),
-	yield func(token uint64, value []byte, err error) bool) {
+// Observe yields the holder of a lock, and then every change of the holder or its value, given a watch of the lock's
+// keys. unpack extracts the fields of a watched value. Observe returns when yield returns false, or after yielding the
+// watch's error.
+func Observe[T any](
+	name string,
+	watch iter.Seq2[clusterparts.Event[T], error],
+	unpack func(T) (lease int64, token uint64, value []byte),
+	yield func(token uint64, value []byte, err error) bool,
+) {
 	b := newHolderTracker(name)
 	reported := false
 	for ev, err := range watch {

@@ -60,7 +60,8 @@ func (l *Store) Attach(r *raft.Raft) {
 	l.startFencing(func() bool { return r.State() == raft.Leader && countVoters(r) > 1 })
 }
 
-// startFencing implements Attach. needsFollowerAck reports whether this node leads and cannot commit without a follower.
+// startFencing implements Attach. needsFollowerAck reports whether this node leads and cannot commit without a
+// follower.
 func (l *Store) startFencing(needsFollowerAck func() bool) {
 	l.needsFollowerAck = needsFollowerAck
 	l.attached.Store(true)
@@ -87,8 +88,8 @@ func (l *Store) awaitPendingBatch() error {
 	return nil
 }
 
-// WaitDurable waits until the entry at index is on disk. Raft counts the leader's copy as soon as StoreLogs returns, so the
-// transport calls this before it reports a follower's acknowledgement.
+// WaitDurable waits until the entry at index is on disk. Raft counts the leader's copy as soon as StoreLogs returns, so
+// the transport calls this before it reports a follower's acknowledgement.
 func (l *Store) WaitDurable(index uint64) error {
 	l.mu.RLock()
 	a := l.pending
@@ -111,8 +112,8 @@ func (l *Store) exitOnFault(err error) error {
 	return err
 }
 
-// FirstIndex returns the index of the oldest entry. Like LastIndex and DeleteRange it returns errors instead of exiting,
-// because it also runs on the snapshot goroutine, whose caller waits for a result.
+// FirstIndex returns the index of the oldest entry. Like LastIndex and DeleteRange it returns errors instead of
+// exiting, because it also runs on the snapshot goroutine, whose caller waits for a result.
 func (l *Store) FirstIndex() (uint64, error) {
 	err := l.WaitDurable(math.MaxUint64)
 	return l.wal.First(), err
@@ -130,14 +131,14 @@ func (l *Store) IsMonotonic() bool { return true }
 // OldestIndex returns the index of the oldest entry on disk, or 0 if there is none. It does not wait for a write.
 func (l *Store) OldestIndex() uint64 { return l.wal.First() }
 
-// SetPlaceholder makes an empty log pretend to have an entry of term 0 at index, and discard the entry that Raft replaces it
-// with. 0 ends that.
+// SetPlaceholder makes an empty log pretend to have an entry of term 0 at index, and discard the entry that Raft
+// replaces it with. 0 ends that.
 func (l *Store) SetPlaceholder(index uint64) { l.placeholder.Store(index) }
 
 func (l *Store) isPlaceholder(index uint64) bool { return index != 0 && index == l.placeholder.Load() }
 
-// SkipCommands sets whether GetLog gives only the index and type of the commands before the last entry. It is for Raft's
-// constructor, which reads the whole log to find the configurations.
+// SkipCommands sets whether GetLog gives only the index and type of the commands before the last entry. It is for
+// Raft's constructor, which reads the whole log to find the configurations.
 func (l *Store) SkipCommands(skip bool) { l.skipCommands.Store(skip) }
 
 func (l *Store) isSkippedCommand(index uint64) bool {

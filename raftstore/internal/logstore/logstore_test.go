@@ -30,7 +30,13 @@ func openLogStore(t *testing.T, d *disk.Disk, fault func(error)) *Store {
 
 func makeEntries(from, to uint64) (out []*raft.Log) {
 	for i := from; i <= to; i++ {
-		out = append(out, &raft.Log{Index: i, Term: i / 3, Type: raft.LogCommand, Data: []byte{byte(i)}, Extensions: []byte("x")})
+		out = append(out, &raft.Log{
+			Index:      i,
+			Term:       i / 3,
+			Type:       raft.LogCommand,
+			Data:       []byte{byte(i)},
+			Extensions: []byte("x"),
+		})
 	}
 	return out
 }
@@ -48,7 +54,8 @@ func TestLog(t *testing.T) {
 	if err := l.StoreLog(makeEntries(21, 21)[0]); err != nil {
 		t.Fatal(err)
 	}
-	if err := l.GetLog(7, &got); err != nil || got.Term != 2 || !bytes.Equal(got.Data, []byte{7}) || string(got.Extensions) != "x" {
+	err := l.GetLog(7, &got)
+	if err != nil || got.Term != 2 || !bytes.Equal(got.Data, []byte{7}) || string(got.Extensions) != "x" {
 		t.Errorf("%+v, %v", got, err)
 	}
 	bounds := func() [2]uint64 {
@@ -199,7 +206,8 @@ func TestFault(t *testing.T) {
 				}
 			}()
 			<-deferred
-			if returned == live || live && (len(faults) != 1 || !errors.Is(faults[0], syscall.EIO)) || !live && len(faults) > 0 {
+			if returned == live || live && (len(faults) != 1 || !errors.Is(faults[0], syscall.EIO)) ||
+				!live && len(faults) > 0 {
 				t.Errorf("%s, live %v: returned %v, faults %v", name, live, returned, faults)
 			}
 		}

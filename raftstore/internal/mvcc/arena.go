@@ -7,8 +7,8 @@ type ref uint64
 
 func (r ref) chunkIndex() int { return int(r >> 32) }
 
-// chunkTable lists the chunks by index, from 1. It is immutable. Each view holds one, which keeps all of the view's records
-// in memory.
+// chunkTable lists the chunks by index, from 1. It is immutable. Each view holds one, which keeps all of the view's
+// records in memory.
 type chunkTable []*chunk
 
 // versionAt returns the record at r, or the zero Version for 0.
@@ -108,7 +108,8 @@ func (a *arena) releaseChunk(i int) {
 	a.free = append(a.free, i)
 }
 
-// emptiestChunk returns the sparsest full chunk whose records are all older than before, or 0 if none is worth emptying.
+// emptiestChunk returns the sparsest full chunk whose records are all older than before, or 0 if none is worth
+// emptying.
 func (a *arena) emptiestChunk(before uint64) int {
 	best, least := 0, 0.75
 	for i, u := range a.use {

@@ -19,8 +19,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// checkArenaAccounting recounts the live records, from each key's newest version to the first purged one, and compares the
-// arena's counters.
+// checkArenaAccounting recounts the live records, from each key's newest version to the first purged one, and compares
+// the arena's counters.
 func checkArenaAccounting(t *testing.T, s *State) {
 	t.Helper()
 	pending := map[ref]bool{}
@@ -47,7 +47,8 @@ func checkArenaAccounting(t *testing.T, s *State) {
 		if u.live != live[i] {
 			t.Fatalf("chunk %d: %d bytes are needed, the arena counts %d", i, live[i], u.live)
 		}
-		if (s.arena.table[i] == nil) != (u.size == 0) || u.size != 0 && len(s.arena.table[i].mem) != u.size || u.used > u.size {
+		if (s.arena.table[i] == nil) != (u.size == 0) || u.size != 0 && len(s.arena.table[i].mem) != u.size ||
+			u.used > u.size {
 			t.Fatalf("chunk %d: %+v", i, u)
 		}
 		size, sum = size+u.size, sum+u.live
@@ -150,8 +151,8 @@ func changes(revs []map[string]nkey, floor uint64) (out []string) {
 	return out
 }
 
-// TestReclaim writes, deletes and compacts at random, with long-lived views and snapshots, in memory that is unreadable once
-// freed. The views and snapshots must not change, and memory use must be bounded by the live data.
+// TestReclaim writes, deletes and compacts at random, with long-lived views and snapshots, in memory that is unreadable
+// once freed. The views and snapshots must not change, and memory use must be bounded by the live data.
 func TestReclaim(t *testing.T) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	reclaimed := 0
@@ -210,7 +211,8 @@ func TestReclaim(t *testing.T) {
 				}
 			}
 			if rng.Intn(100) == 0 {
-				runOne(t, s, 2, 1, uint64(10+step)<<20, EncodeCompact(s.floor+uint64(rng.Int63n(int64(s.rev-s.floor)+1))))
+				runOne(t, s, 2, 1, uint64(10+step)<<20,
+					EncodeCompact(s.floor+uint64(rng.Int63n(int64(s.rev-s.floor)+1))))
 				s.sessions[1] = session{seq: uint64(10 + step)}
 			}
 			switch rng.Intn(60) {
@@ -292,7 +294,11 @@ func TestConcurrentReaders(t *testing.T) {
 	rng := rand.New(rand.NewSource(1))
 	for step := range scale.N(3000) {
 		key := fmt.Sprintf("key%03d", rng.Intn(200))
-		op := Op{Kind: PutKey, Key: key, Value: append(fmt.Appendf(nil, "%s@%d", key, s.rev+1), make([]byte, rng.Intn(300))...)}
+		op := Op{
+			Kind:  PutKey,
+			Key:   key,
+			Value: append(fmt.Appendf(nil, "%s@%d", key, s.rev+1), make([]byte, rng.Intn(300))...),
+		}
 		if rng.Intn(5) == 0 {
 			op = Op{Kind: DeleteKey, Span: KeySpan(key)}
 		}

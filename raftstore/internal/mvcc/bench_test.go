@@ -46,7 +46,8 @@ func (s *bench) put(b testing.TB, n int, key func(int) int) {
 		op := EncodeTxn(&Txn{Then: []Op{{Kind: PutKey, Key: benchKey(key(i)), Value: s.value}}})
 		ops[i] = op[lengthOf(op):]
 	}
-	if _, err := s.ApplyGroup(s.seq, 1, Group{Version: EntryVersion, Session: 1, Seq: s.seq, Ops: ops}, nil); err != nil {
+	_, err := s.ApplyGroup(s.seq, 1, Group{Version: EntryVersion, Session: 1, Seq: s.seq, Ops: ops}, nil)
+	if err != nil {
 		b.Fatal(err)
 	}
 }
@@ -60,8 +61,8 @@ func lengthOf(op []byte) int {
 	return n
 }
 
-// BenchmarkOverwrite measures one overwrite, in groups of 512 with a view after each. It includes decoding, compaction and
-// reclaiming.
+// BenchmarkOverwrite measures one overwrite, in groups of 512 with a view after each. It includes decoding, compaction
+// and reclaiming.
 func BenchmarkOverwrite(b *testing.B) {
 	s := benchState(b)
 	keys := s.live

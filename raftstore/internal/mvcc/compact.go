@@ -2,13 +2,16 @@ package mvcc
 
 import "math"
 
-// quotaUsage returns the size that the quota limits: live keys and values plus the history above the floor, with 128 bytes
-// of overhead per key and change. A recently written key counts twice, but trimHistory gives up history to make room. Writes
-// at the floor itself do not count; otherwise a very large deletion would block all puts and never be compacted.
+// quotaUsage returns the size that the quota limits: live keys and values plus the history above the floor, with 128
+// bytes of overhead per key and change. A recently written key counts twice, but trimHistory gives up history to make
+// room. Writes at the floor itself do not count; otherwise a very large deletion would block all puts and never be
+// compacted.
 func (s *State) quotaUsage() int64 { return s.bytes + 128*int64(s.live) + s.historyBytes }
 
 func (s *State) applySettings(c Settings) {
-	s.quota, s.maxHistoryBytes, s.maxHistoryChanges = int64(c.Quota), int64(c.History), int(min(c.History/historyBytesPerChange, math.MaxInt32))
+	s.quota = int64(c.Quota)
+	s.maxHistoryBytes = int64(c.History)
+	s.maxHistoryChanges = int(min(c.History/historyBytesPerChange, math.MaxInt32))
 }
 
 func (s *State) currentSettings() Settings {
@@ -38,7 +41,8 @@ func (s *State) trimHistory() {
 	}
 }
 
-// AdvanceRevision raises the revision to rev, if it is lower, and compacts everything before. The keys keep their revisions.
+// AdvanceRevision raises the revision to rev, if it is lower, and compacts everything before. The keys keep their
+// revisions.
 func (s *State) AdvanceRevision(rev uint64) {
 	if rev > s.rev {
 		s.rev = rev
@@ -46,8 +50,8 @@ func (s *State) AdvanceRevision(rev uint64) {
 	}
 }
 
-// compactHistory discards the versions that are visible only below rev. The changes of rev itself stay, including deletions,
-// so that a watcher that starts at the oldest readable revision sees all of it.
+// compactHistory discards the versions that are visible only below rev. The changes of rev itself stay, including
+// deletions, so that a watcher that starts at the oldest readable revision sees all of it.
 func (s *State) compactHistory(rev uint64) {
 	if rev <= s.floor {
 		return

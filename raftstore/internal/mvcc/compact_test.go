@@ -18,8 +18,8 @@ func recountQuotaUsage(v *View) (size int64) {
 	return size
 }
 
-// TestQuotaIsLeftByDeleting compares the quota usage with a recount, also across snapshots, and checks that deleting always
-// gets back under the quota.
+// TestQuotaIsLeftByDeleting compares the quota usage with a recount, also across snapshots, and checks that deleting
+// always gets back under the quota.
 func TestQuotaIsLeftByDeleting(t *testing.T) {
 	for seed := range scale.Seeds(t, 20) {
 		rng := rand.New(rand.NewSource(int64(seed)))
@@ -34,7 +34,8 @@ func TestQuotaIsLeftByDeleting(t *testing.T) {
 				s = throughSnapshot(t, s)
 			}
 			if v := s.View(); v.Size != recountQuotaUsage(v) {
-				t.Fatalf("seed %d, after %d: the size is %d, by a simple count %d", seed, seq, v.Size, recountQuotaUsage(v))
+				t.Fatalf("seed %d, after %d: the size is %d, by a simple count %d",
+					seed, seq, v.Size, recountQuotaUsage(v))
 			}
 			return out
 		}
@@ -57,7 +58,8 @@ func TestQuotaIsLeftByDeleting(t *testing.T) {
 			run(EncodeTxn(&Txn{Then: []Op{{Kind: DeleteKey, Span: Span{Inf: true}}}}))
 			for n := range 50 {
 				if out := put(1, 100); out.Status != OK {
-					t.Fatalf("seed %d: put %d after all was deleted: %v of %d bytes", seed, n, out.Status, s.View().Size)
+					t.Fatalf("seed %d: put %d after all was deleted: %v of %d bytes",
+						seed, n, out.Status, s.View().Size)
 				}
 			}
 		}

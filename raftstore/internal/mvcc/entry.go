@@ -19,14 +19,14 @@ import (
 //
 //	uint64 session | uint64 sequence | uvarint number of operations | operations…
 //
-// The sequence numbers the groups of a session. A group with session 0 opens a session: its sequence is a nonce by which
-// the sender recognizes it, and the state assigns the session ID. An operation is a length, a type and a body. An unknown
-// type is an error, because a node that skipped it would diverge from the others.
+// The sequence numbers the groups of a session. A group with session 0 opens a session: its sequence is a nonce by
+// which the sender recognizes it, and the state assigns the session ID. An operation is a length, a type and a body. An
+// unknown type is an error, because a node that skipped it would diverge from the others.
 //
 // An entry may contain the operations of its version and of earlier ones. The version that a cluster writes is part of
-// its state. It starts at FirstVersion, and the leader raises it with RaiseVersion once all nodes have announced support
-// for a higher one. So two consecutive releases can run in one cluster, and a node that does not support the cluster's
-// version stops or is refused, rather than diverging.
+// its state. It starts at FirstVersion, and the leader raises it with RaiseVersion once all nodes have announced
+// support for a higher one. So two consecutive releases can run in one cluster, and a node that does not support the
+// cluster's version stops or is refused, rather than diverging.
 const (
 	FirstVersion    = 1
 	SettingsVersion = 2             // adds Configure and HashCheck
@@ -270,8 +270,8 @@ type Request struct {
 	Txn   *Txn   // of Transaction
 }
 
-// CheckGroup verifies that an encoded group is valid in an entry of the given version. An invalid group in the log would
-// stop every node. visit, if not nil, is called with each operation.
+// CheckGroup verifies that an encoded group is valid in an entry of the given version. An invalid group in the log
+// would stop every node. visit, if not nil, is called with each operation.
 func CheckGroup(b []byte, version uint16, visit func(i int, o Request)) error {
 	d := &codec.Decoder{B: b}
 	g := decodeGroup(d, version)
@@ -312,8 +312,8 @@ func DecodeEntry(b []byte, highest uint16, f func(Group) error) error {
 	return d.End()
 }
 
-// AppendWrittenKeys appends the keys that an entry's transactions put or delete in either branch; of a range, its start. It
-// skips what it cannot decode.
+// AppendWrittenKeys appends the keys that an entry's transactions put or delete in either branch; of a range, its
+// start. It skips what it cannot decode.
 func AppendWrittenKeys(keys []string, entry []byte) []string {
 	_ = DecodeEntry(entry, EntryVersion, func(g Group) error {
 		for _, b := range g.Ops {

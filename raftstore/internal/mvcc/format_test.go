@@ -46,15 +46,26 @@ func everyOp(version uint16) [][]byte {
 		}}),
 		EncodeTxn(&Txn{
 			Conds: []Cond{
-				{Field: Mod, Is: Equal, Span: KeySpan("a"), Number: 2}, {Field: Create, Is: Less, Span: PrefixSpan("p"), Number: 3},
-				{Field: Count, Is: Greater, Span: KeySpan("b")}, {Field: OfLease, Is: NotEqual, Span: KeySpan("a"), Number: 8},
-				{Field: Value, Is: Equal, Span: KeySpan("b"), Bytes: []byte("2")}, {Field: Unchanged, Span: Span{Lo: "c", Inf: true}, Number: 2},
+				{Field: Mod, Is: Equal, Span: KeySpan("a"), Number: 2},
+				{Field: Create, Is: Less, Span: PrefixSpan("p"), Number: 3},
+				{Field: Count, Is: Greater, Span: KeySpan("b")},
+				{Field: OfLease, Is: NotEqual, Span: KeySpan("a"), Number: 8},
+				{Field: Value, Is: Equal, Span: KeySpan("b"), Bytes: []byte("2")},
+				{Field: Unchanged, Span: Span{Lo: "c", Inf: true}, Number: 2},
 			},
 			Then: []Op{
-				{Kind: PutKey, Key: "a", Flags: Prev | Keep}, {Kind: PutKey, Key: "b", Value: []byte("3"), Flags: KeepLease},
+				{Kind: PutKey, Key: "a", Flags: Prev | Keep},
+				{Kind: PutKey, Key: "b", Value: []byte("3"), Flags: KeepLease},
 				{Kind: GetKey, Span: Span{Lo: "a", Hi: "c"}, Limit: 1, Flags: Reverse},
 				{Kind: GetKey, Span: Span{Inf: true}, Query: &Query{
-					At: 2, MinMod: 1, MaxMod: 9, MinCreate: 1, MaxCreate: 9, By: ByValue, Order: Descending, CountOnly: true,
+					At:        2,
+					MinMod:    1,
+					MaxMod:    9,
+					MinCreate: 1,
+					MaxCreate: 9,
+					By:        ByValue,
+					Order:     Descending,
+					CountOnly: true,
 				}},
 				{Kind: Nested, Txn: &Txn{
 					Conds: []Cond{{Span: KeySpan("none")}},
@@ -64,7 +75,10 @@ func everyOp(version uint16) [][]byte {
 			},
 			Else: []Op{{Kind: DeleteKey, Span: Span{Inf: true}}},
 		}),
-		EncodeTxn(&Txn{Conds: []Cond{{Field: Value, Is: Less, Span: KeySpan("none")}}, Else: []Op{{Kind: PutKey, Key: "d", Value: bytes.Repeat([]byte("v"), 200)}}}),
+		EncodeTxn(&Txn{
+			Conds: []Cond{{Field: Value, Is: Less, Span: KeySpan("none")}},
+			Else:  []Op{{Kind: PutKey, Key: "d", Value: bytes.Repeat([]byte("v"), 200)}},
+		}),
 		EncodeCheckpoint(1, []LeaseRef{{ID: 7, Serial: 1, Left: time.Second}}),
 		EncodeCompact(2),
 		EncodeTxn(&Txn{Then: []Op{{Kind: DeleteKey, Span: KeySpan("b")}}}),
@@ -75,9 +89,12 @@ func everyOp(version uint16) [][]byte {
 		ops = append(ops, EncodeConfigure(Settings{Quota: 1 << 30, History: 1 << 20}), EncodeHashCheck())
 	}
 	if version >= 3 {
-		ops = append(ops, EncodeAdvance(1000), EncodeOnce(Ticket{Client: 1 << 60, Seq: 3, Oldest: 2, Since: 4}, EncodeTxn(&Txn{Then: []Op{
-			{Kind: PutKey, Key: "z"}, {Kind: PutKey, Key: "a", Flags: Prev}, {Kind: Nested, Txn: &Txn{Then: []Op{{Kind: DeleteKey, Span: KeySpan("d")}}}},
-		}})))
+		ops = append(ops, EncodeAdvance(1000),
+			EncodeOnce(Ticket{Client: 1 << 60, Seq: 3, Oldest: 2, Since: 4}, EncodeTxn(&Txn{Then: []Op{
+				{Kind: PutKey, Key: "z"},
+				{Kind: PutKey, Key: "a", Flags: Prev},
+				{Kind: Nested, Txn: &Txn{Then: []Op{{Kind: DeleteKey, Span: KeySpan("d")}}}},
+			}})))
 	}
 	return append(ops, EncodeRaiseVersion(version))
 }
@@ -121,7 +138,10 @@ func TestGolden(t *testing.T) {
 		if version < EntryVersion {
 			next := map[uint16][]byte{1: EncodeHashCheck(), 2: EncodeOnce(Ticket{Seq: 1}, EncodeCompact(1))}[version]
 			later := append(AppendGroup(AppendEntry(nil, version), 1, 1, 1), next...)
-			err := DecodeEntry(later, EntryVersion, func(g Group) error { _, err := newTestState(t).ApplyGroup(5, 1, g, nil); return err })
+			err := DecodeEntry(later, EntryVersion, func(g Group) error {
+				_, err := newTestState(t).ApplyGroup(5, 1, g, nil)
+				return err
+			})
 			if !errors.Is(err, ErrVersion) || !errors.Is(CheckGroup(later[2:], version, nil), ErrVersion) {
 				t.Errorf("an operation in an entry that is too old for it: %v", err)
 			}
@@ -140,7 +160,11 @@ func TestGolden(t *testing.T) {
 	for what, c := range map[string]struct {
 		b    []byte
 		want error
-	}{"major": {major, ErrVersion}, "record": {withRecord(0x70), ErrVersion}, "optional record": {withRecord(0xf0), nil}} {
+	}{
+		"major":           {major, ErrVersion},
+		"record":          {withRecord(0x70), ErrVersion},
+		"optional record": {withRecord(0xf0), nil},
+	} {
 		if _, err := Read(bytes.NewReader(c.b), func() error { return nil }); !errors.Is(err, c.want) {
 			t.Errorf("%s of a later version: %v", what, err)
 		}

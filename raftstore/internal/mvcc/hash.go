@@ -12,7 +12,8 @@ import (
 const StreamFormat = stateMajor<<16 | stateMinor
 
 // Sum hashes the whole state, including leases, sessions and history. It is equal on all nodes at the same log index,
-// whatever their memory layout. It leaves out [Version.Run], which a snapshot from an older node lacks. stop is polled; an error from it aborts the work.
+// whatever their memory layout. It leaves out [Version.Run], which a snapshot from an older node lacks. stop is polled;
+// an error from it aborts the work.
 func (f *Frozen) Sum(stop func() error) (sum [32]byte, err error) {
 	h := sha256.New()
 	err = f.writeRecords(h, false, stop)
@@ -20,8 +21,8 @@ func (f *Frozen) Sum(stop func() error) (sum [32]byte, err error) {
 	return sum, err
 }
 
-// Hash hashes the keys at a readable revision, in key order: each key with its value, revisions, count and lease. stop is
-// polled; an error from it aborts the work.
+// Hash hashes the keys at a readable revision, in key order: each key with its value, revisions, count and lease. stop
+// is polled; an error from it aborts the work.
 func (v *View) Hash(rev uint64, stop func() error) (uint64, error) {
 	h := sha256.New()
 	var err error

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// index orders records by rank, then key. In the key index, the rank is the eight bytes after the prefix that most keys share,
-// so most comparisons need not load the record. In the lease index it is the lease.
+// index orders records by rank, then key. In the key index, the rank is the eight bytes after the prefix that most keys
+// share, so most comparisons need not load the record. In the lease index it is the lease.
 type index struct {
 	tree     tree
 	prefix   string // shared by most keys

@@ -45,7 +45,9 @@ func (r keyspace) walkSpan(sp Span, rev uint64, reverse bool, f func(Version) bo
 	}
 	switch {
 	case !reverse:
-		r.keys.tree.root.ascendFrom(&searchKey{r.table, lo, sp.Lo}, func(it item) bool { return below(it) && visit(it) })
+		r.keys.tree.root.ascendFrom(&searchKey{r.table, lo, sp.Lo}, func(it item) bool {
+			return below(it) && visit(it)
+		})
 	case sp.Inf:
 		r.keys.tree.root.descendFrom(nil, func(it item) bool { return from(it) && visit(it) })
 	default:

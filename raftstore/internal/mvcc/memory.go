@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// memory allocates a state's chunks. The garbage collector neither scans nor counts memory mapped outside the heap, so a
-// store of gigabytes does not lengthen the host program's collections.
+// memory allocates a state's chunks. The garbage collector neither scans nor counts memory mapped outside the heap, so
+// a store of gigabytes does not lengthen the host program's collections.
 type memory struct {
 	// get returns zeroed memory and a function that frees it, or nil if the garbage collector does.
 	get func(n int) (b []byte, free func())
@@ -19,9 +19,9 @@ var heap = memory{get: fromHeap, smallest: 64 << 10, largest: 8 << 20}
 
 func fromHeap(n int) ([]byte, func()) { return make([]byte, n), nil }
 
-// chunk is a block of records. Its memory is freed when the chunk becomes unreachable. Code that reads mem must therefore
-// keep the chunk alive (runtime.KeepAlive) and return only copies: reading freed memory kills the process, and cannot be
-// recovered.
+// chunk is a block of records. Its memory is freed when the chunk becomes unreachable. Code that reads mem must
+// therefore keep the chunk alive (runtime.KeepAlive) and return only copies: reading freed memory kills the process,
+// and cannot be recovered.
 type chunk struct{ mem []byte }
 
 func (m *memory) allocChunk(n int) *chunk {
@@ -33,8 +33,9 @@ func (m *memory) allocChunk(n int) *chunk {
 	return c
 }
 
-// allocateAhead makes m prepare each chunk of the largest size while the one before it is being filled, until stop is called. The
-// kernel takes about as long to supply fresh pages as a snapshot takes to decode, and can do so on another core.
+// allocateAhead makes m prepare each chunk of the largest size while the one before it is being filled, until stop is
+// called. The kernel takes about as long to supply fresh pages as a snapshot takes to decode, and can do so on another
+// core.
 func (m *memory) allocateAhead() (stop func()) {
 	get, size := m.get, m.largest
 	var preparing sync.WaitGroup

@@ -13,8 +13,8 @@ var mapped = memory{smallest: 64 << 10, largest: 8 << 20, get: func(n int) ([]by
 	return mmap(n, func(b []byte) { _ = unix.Munmap(b) })
 }}
 
-// guarded is for tests. Freed memory stays mapped but unreadable, so every use after free faults. Chunks are small, so many
-// are freed.
+// guarded is for tests. Freed memory stays mapped but unreadable, so every use after free faults. Chunks are small, so
+// many are freed.
 var guarded = memory{smallest: 4 << 10, largest: 16 << 10, get: func(n int) ([]byte, func()) {
 	return mmap(n, func(b []byte) {
 		_ = unix.Madvise(b, unix.MADV_DONTNEED)

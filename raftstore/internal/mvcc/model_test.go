@@ -124,8 +124,8 @@ func (n *naive) possible(t *Txn, floor uint64) Status {
 	return OK
 }
 
-// query implements etcd's Range from its documentation: filter, sort, then limit. With a sort target but no order, the limit
-// (plus one) is applied first.
+// query implements etcd's Range from its documentation: filter, sort, then limit. With a sort target but no order, the
+// limit (plus one) is applied first.
 func (n *naive) query(m map[string]nkey, o Op) (kvs []string, count int, more bool) {
 	ks := n.keys(m, o.Span)
 	if o.Flags&Reverse != 0 {
@@ -145,7 +145,8 @@ func (n *naive) query(m map[string]nkey, o Op) (kvs []string, count int, more bo
 	}
 	ks = slices.DeleteFunc(ks, func(k string) bool {
 		v := m[k]
-		return v.mod < q.MinMod || q.MaxMod > 0 && v.mod > q.MaxMod || v.create < q.MinCreate || q.MaxCreate > 0 && v.create > q.MaxCreate
+		return v.mod < q.MinMod || q.MaxMod > 0 && v.mod > q.MaxMod || v.create < q.MinCreate ||
+			q.MaxCreate > 0 && v.create > q.MaxCreate
 	})
 	order := q.Order
 	if order == Unordered && q.By != ByKey {
@@ -354,8 +355,13 @@ func (s *script) ops(depth int, puts map[string]bool, dels *[]Span) (ops []Op) {
 			}
 			bound := func() uint64 { return uint64(s.rng.Int63n(int64(s.n.rev())+3)) * uint64(s.rng.Intn(2)) }
 			o.Query = &Query{
-				MinMod: bound(), MaxMod: bound(), MinCreate: bound(), MaxCreate: bound(),
-				By: SortBy(s.rng.Intn(int(lastSortBy) + 1)), Order: Order(s.rng.Intn(int(lastOrder) + 1)), CountOnly: s.rng.Intn(8) == 0,
+				MinMod:    bound(),
+				MaxMod:    bound(),
+				MinCreate: bound(),
+				MaxCreate: bound(),
+				By:        SortBy(s.rng.Intn(int(lastSortBy) + 1)),
+				Order:     Order(s.rng.Intn(int(lastOrder) + 1)),
+				CountOnly: s.rng.Intn(8) == 0,
 			}
 			if s.rng.Intn(2) == 0 {
 				o.Query.MinMod, o.Query.MaxMod, o.Query.MinCreate, o.Query.MaxCreate = 0, 0, 0, 0
@@ -374,8 +380,8 @@ func (s *script) ops(depth int, puts map[string]bool, dels *[]Span) (ops []Op) {
 	return ops
 }
 
-// fixUnchanged clamps conditions on history to the retained revisions. Below the floor they always fail, which is tested
-// separately.
+// fixUnchanged clamps conditions on history to the retained revisions. Below the floor they always fail, which is
+// tested separately.
 func fixUnchanged(t *Txn, floor uint64) {
 	for i := range t.Conds {
 		if c := &t.Conds[i]; c.Field == Unchanged {

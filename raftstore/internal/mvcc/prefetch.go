@@ -2,9 +2,9 @@ package mvcc
 
 import "runtime"
 
-// In a large state, a put spends most of its time waiting for memory: for a leaf, and then for the key's record. The CPU overlaps
-// such waits only within a short run of instructions. So the loops in this file load for many keys at once what their puts will
-// need. They have no effect on the state.
+// In a large state, a put spends most of its time waiting for memory: for a leaf, and then for the key's record. The
+// CPU overlaps such waits only within a short run of instructions. So the loops in this file load for many keys at once
+// what their puts will need. They have no effect on the state.
 
 const (
 	prefetchBatch   = 32
@@ -88,7 +88,9 @@ func prefetchNodes(nodes []*treeNode) (sum uint64) {
 // prefetchRecords loads the headers of records and the start of their keys. It skips 0.
 //
 //go:noinline
-func (t chunkTable) prefetchRecords(refs []ref) (sum byte) { //nolint:unparam // without a result the compiler drops the loads
+func (t chunkTable) prefetchRecords(
+	refs []ref,
+) (sum byte) { //nolint:unparam // without a result the compiler drops the loads
 	for _, r := range refs {
 		if r != 0 {
 			record := t[r.chunkIndex()].mem[uint32(r):]
@@ -99,7 +101,8 @@ func (t chunkTable) prefetchRecords(refs []ref) (sum byte) { //nolint:unparam //
 	return sum
 }
 
-// prefetchPredecessors loads up to prefetchBatch records, and then their previous versions, which must not be purged yet.
+// prefetchPredecessors loads up to prefetchBatch records, and then their previous versions, which must not be purged
+// yet.
 func (t chunkTable) prefetchPredecessors(refs []ref) {
 	var previous [prefetchBatch]ref
 	for i, r := range refs {

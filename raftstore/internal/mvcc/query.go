@@ -58,8 +58,8 @@ type QueryResult struct {
 	More  bool // the limit cut the result short
 }
 
-// runQuery filters, sorts and limits the versions that walk yields in key order. As in etcd, if By is set and Order is not,
-// only the first limit+1 keys are sorted.
+// runQuery filters, sorts and limits the versions that walk yields in key order. As in etcd, if By is set and Order is
+// not, only the first limit+1 keys are sorted.
 func runQuery(q *Query, limit int, walk func(func(Version) bool)) (a QueryResult) {
 	most := math.MaxInt
 	if limit > 0 && limit < most && !q.needsFullScan() {

@@ -45,15 +45,25 @@ func TestQueryAgainstNaive(t *testing.T) {
 			n.revs = append(n.revs, next)
 		}
 		bound := rapid.OneOf(rapid.Just(uint64(0)), rapid.Uint64Range(0, n.rev()+2))
-		span := rapid.SampledFrom([]Span{{Inf: true}, {Lo: "a1", Hi: "c"}, {Lo: "b", Inf: true}, PrefixSpan("a"), KeySpan("a0"), {Lo: "c", Hi: "a"}})
+		span := rapid.SampledFrom([]Span{
+			{Inf: true}, {Lo: "a1", Hi: "c"}, {Lo: "b", Inf: true}, PrefixSpan("a"), KeySpan("a0"), {Lo: "c", Hi: "a"},
+		})
 		for i := range 10 {
-			o := Op{Kind: GetKey, Span: span.Draw(r, "span"), Limit: rapid.IntRange(0, 6).Draw(r, "limit"), Query: &Query{
-				At: rapid.Uint64Range(0, n.rev()).Draw(r, "at"), MinMod: bound.Draw(r, "min mod"), MaxMod: bound.Draw(r, "max mod"),
-				MinCreate: bound.Draw(r, "min create"), MaxCreate: bound.Draw(r, "max create"),
-				By:        SortBy(rapid.IntRange(0, int(lastSortBy)).Draw(r, "by")),
-				Order:     Order(rapid.IntRange(0, int(lastOrder)).Draw(r, "order")),
-				CountOnly: rapid.IntRange(0, 9).Draw(r, "count only") == 0,
-			}}
+			o := Op{
+				Kind:  GetKey,
+				Span:  span.Draw(r, "span"),
+				Limit: rapid.IntRange(0, 6).Draw(r, "limit"),
+				Query: &Query{
+					At:        rapid.Uint64Range(0, n.rev()).Draw(r, "at"),
+					MinMod:    bound.Draw(r, "min mod"),
+					MaxMod:    bound.Draw(r, "max mod"),
+					MinCreate: bound.Draw(r, "min create"),
+					MaxCreate: bound.Draw(r, "max create"),
+					By:        SortBy(rapid.IntRange(0, int(lastSortBy)).Draw(r, "by")),
+					Order:     Order(rapid.IntRange(0, int(lastOrder)).Draw(r, "order")),
+					CountOnly: rapid.IntRange(0, 9).Draw(r, "count only") == 0,
+				},
+			}
 			if rapid.Bool().Draw(r, "unfiltered") {
 				o.Query.MinMod, o.Query.MaxMod, o.Query.MinCreate, o.Query.MaxCreate = 0, 0, 0, 0
 			}
@@ -67,7 +77,9 @@ func TestQueryAgainstNaive(t *testing.T) {
 			show := func(read []Version, count int, more bool) string {
 				var out []string
 				for _, v := range read {
-					out = append(out, fmt.Sprint(v.Key(), nkey{string(v.Value()), v.Create(), v.Mod(), v.Count(), v.Lease()}))
+					out = append(out, fmt.Sprint(v.Key(), nkey{
+						string(v.Value()), v.Create(), v.Mod(), v.Count(), v.Lease(),
+					}))
 				}
 				return fmt.Sprint(count, more, out)
 			}
@@ -134,7 +146,8 @@ func TestCheckAgainstNaive(t *testing.T) {
 		for _, w := range ways(tx) {
 			for i := range w {
 				for j := range w {
-					if i != j && w[i].Kind == PutKey && (w[j].Kind == PutKey && i < j && w[i].Key == w[j].Key || w[j].Kind == DeleteKey && w[j].Span.Contains(w[i].Key)) {
+					if i != j && w[i].Kind == PutKey && (w[j].Kind == PutKey && i < j && w[i].Key == w[j].Key ||
+						w[j].Kind == DeleteKey && w[j].Span.Contains(w[i].Key)) {
 						bad = true
 					}
 				}

@@ -8,8 +8,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 )
 
-// A Ticket identifies a write of a client, which may send it through several nodes. The first copy in the log is applied and leaves a
-// receipt, and the others get the outcome from that.
+// A Ticket identifies a write of a client, which may send it through several nodes. The first copy in the log is
+// applied and leaves a receipt, and the others get the outcome from that.
 type Ticket struct {
 	Client uint64 // random
 	Seq    uint64 // from 1; 0 means that there is no ticket
@@ -52,7 +52,9 @@ func (s *State) applyOnce(index, term uint64, o *operation, wantResult bool) Out
 	if !isKnown {
 		c = &clientReceipts{forgotten: table.forgotten}
 	}
-	at, isRepeated := slices.BinarySearchFunc(c.receipts, t.Seq, func(r receipt, seq uint64) int { return cmp.Compare(r.seq, seq) })
+	at, isRepeated := slices.BinarySearchFunc(c.receipts, t.Seq, func(r receipt, seq uint64) int {
+		return cmp.Compare(r.seq, seq)
+	})
 	switch {
 	case isRepeated && wantResult:
 		return decodeOutcome(c.receipts[at].outcome, o.txn)
@@ -193,8 +195,8 @@ func appendResult(b []byte, r *Result) []byte {
 	return b
 }
 
-// decodeOutcome reads a receipt as the outcome of t, which is nil for other operations. A result always fits t, even if a client has
-// used one ticket for two writes.
+// decodeOutcome reads a receipt as the outcome of t, which is nil for other operations. A result always fits t, even if
+// a client has used one ticket for two writes.
 func decodeOutcome(encoded string, t *Txn) Outcome {
 	d := &codec.Decoder{B: []byte(encoded)}
 	o := Outcome{Status: Status(d.Byte()), Rev: d.Uint(), Key: d.Text()}

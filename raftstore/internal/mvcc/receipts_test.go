@@ -65,7 +65,8 @@ func TestReceiptsAreBoundedAndNoCopyIsApplied(t *testing.T) {
 		t.Errorf("statuses %d and %d", a.Status, b.Status)
 	}
 	for client := range uint64(14) {
-		if out := l.run(Ticket{Client: 2 + client, Seq: 1, Since: l.index}, write...); out.Status != OK || l.s.receipts.bytes > maxReceiptBytes {
+		out := l.run(Ticket{Client: 2 + client, Seq: 1, Since: l.index}, write...)
+		if out.Status != OK || l.s.receipts.bytes > maxReceiptBytes {
 			t.Fatalf("status %d with %d bytes of receipts", out.Status, l.s.receipts.bytes)
 		}
 	}

@@ -16,7 +16,8 @@ const (
 	defragPerGroup = 16 << 10 // bytes scanned per group, plus four times as many as it wrote
 )
 
-// reclaimMemory frees memory in proportion to what was written, so that it keeps up without delaying any group for long.
+// reclaimMemory frees memory in proportion to what was written, so that it keeps up without delaying any group for
+// long.
 func (s *State) reclaimMemory() {
 	a, w := &s.arena, &s.defrag
 	s.purgeCompacted(purgePerGroup + 4*(a.adds-w.adds))
@@ -24,8 +25,8 @@ func (s *State) reclaimMemory() {
 	w.adds, w.added = a.adds, a.added
 }
 
-// purgeCompacted frees the records that compaction has made unreachable: the predecessor of each version written below the
-// floor, and tombstones below the floor.
+// purgeCompacted frees the records that compaction has made unreachable: the predecessor of each version written below
+// the floor, and tombstones below the floor.
 func (s *State) purgeCompacted(most int) {
 	n := min(most, s.historyStart)
 	for i, r := range s.log[:n] {
@@ -56,8 +57,8 @@ func (s *State) purgedRevision() uint64 {
 	return s.floor
 }
 
-// defragmentChunks empties sparse chunks while much memory is wasted. It moves only a key's newest record, and only below
-// purgedRevision, because only the indexes refer to such records. purgeCompacted eventually frees the others.
+// defragmentChunks empties sparse chunks while much memory is wasted. It moves only a key's newest record, and only
+// below purgedRevision, because only the indexes refer to such records. purgeCompacted eventually frees the others.
 func (s *State) defragmentChunks(budget int) {
 	a, w := &s.arena, &s.defrag
 	for budget > 0 {

@@ -38,10 +38,11 @@ const (
 	recSettings = 6 // entry version and settings; omitted at FirstVersion, which has no settings
 	recReceipts = 7 // omitted while there are none, as before TicketVersion
 	recSkip     = 0x80
-	recRuns     = recSkip | 1 // Version.Run of the versions in the recKey before it, from new to old; omitted if all are 0
+	// Version.Run of the versions in the recKey before it, from new to old; omitted if all are 0.
+	recRuns = recSkip | 1
 
-	// A record holds a key's whole history, which only the settings bound, so it is written and read in pieces. A corrupt length
-	// is harmless, because the buffer grows only as data arrives.
+	// A record holds a key's whole history, which only the settings bound, so it is written and read in pieces. A
+	// corrupt length is harmless, because the buffer grows only as data arrives.
 	maxRecord = min(1<<48, math.MaxInt/2)
 )
 
@@ -60,7 +61,10 @@ type Frozen struct {
 // Freeze copies the state in O(1), apart from the sessions and receipts.
 func (s *State) Freeze() *Frozen {
 	return &Frozen{
-		keyspace: keyspace{s.keys.clone(), s.arena.table}, leases: s.leases.Copy(), sessions: maps.Clone(s.sessions), receipts: s.receipts.clone(),
+		keyspace: keyspace{s.keys.clone(), s.arena.table},
+		leases:   s.leases.Copy(),
+		sessions: maps.Clone(s.sessions),
+		receipts: s.receipts.clone(),
 		head:     [7]uint64{s.rev, s.floor, s.applied, s.term, s.leaderTerm, s.opened, s.granted},
 		settings: [3]uint64{uint64(s.format), uint64(s.quota), uint64(s.maxHistoryBytes)},
 	}
@@ -78,7 +82,8 @@ func (v *View) Freeze() *Frozen {
 	return f
 }
 
-// Rebase prepares the state to start a new log. It drops the sessions and receipts, and restores every lease's full TTL.
+// Rebase prepares the state to start a new log. It drops the sessions and receipts, and restores every lease's full
+// TTL.
 func (s *State) Rebase(index, term uint64) {
 	s.sessions, s.opened, s.leaderTerm = map[uint64]session{}, 0, 0
 	s.receipts = receiptTable{clients: map[uint64]*clientReceipts{}}
@@ -207,7 +212,8 @@ func writeKey(w io.Writer, buf []byte, chain []Version) ([]byte, error) {
 	key := chain[0].rawKey()
 	size := uvarintLen(uint64(len(key))) + len(key) + uvarintLen(uint64(len(chain)))
 	for _, v := range chain {
-		size += 16 + uvarintLen(v.Count()) + uvarintLen(uint64(v.Lease())) + uvarintLen(uint64(v.valueLen())) + v.valueLen()
+		size += 16 + uvarintLen(v.Count()) + uvarintLen(uint64(v.Lease())) + uvarintLen(uint64(v.valueLen())) +
+			v.valueLen()
 	}
 	buf = codec.AppendUint(append(buf[:0], recKey), uint64(size))
 	buf = codec.AppendUint(codec.AppendString(buf, key), uint64(len(chain)))
@@ -283,7 +289,8 @@ type recordBody struct {
 	left int // bytes of the record that follow the piece
 }
 
-// need makes the piece hold the next n bytes, or the rest of the record. What was decoded before is then no longer valid.
+// need makes the piece hold the next n bytes, or the rest of the record. What was decoded before is then no longer
+// valid.
 func (b *recordBody) need(n uint64) {
 	if b.left > 0 && uint64(len(b.B)) < n && b.Err == nil {
 		b.readPiece(n)
@@ -390,7 +397,9 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 		case kind == recReceipts:
 			s.receipts = decodeReceipts(d)
 		case kind == recLease:
-			s.leases.Set(Lease{int64(d.Uint64()), d.Uint64(), time.Duration(d.Uint64()), time.Duration(d.Uint64()), d.Text()})
+			s.leases.Set(Lease{
+				int64(d.Uint64()), d.Uint64(), time.Duration(d.Uint64()), time.Duration(d.Uint64()), d.Text(),
+			})
 		case kind == recSession:
 			s.sessions[d.Uint64()] = session{d.Uint64(), d.Uint64()}
 		case kind == recEnd:

@@ -42,7 +42,8 @@ func TestFrozen(t *testing.T) {
 func TestReadDamaged(t *testing.T) {
 	s := newTestState(t)
 	for i := range uint64(30) {
-		runOne(t, s, i+1, 1, i+1, EncodeTxn(&Txn{Then: []Op{{Kind: PutKey, Key: fmt.Sprint("k", i%7), Value: []byte("value")}}}))
+		runOne(t, s, i+1, 1, i+1,
+			EncodeTxn(&Txn{Then: []Op{{Kind: PutKey, Key: fmt.Sprint("k", i%7), Value: []byte("value")}}}))
 	}
 	good := dump(t, s)
 	for i := range good {
@@ -55,7 +56,8 @@ func TestReadDamaged(t *testing.T) {
 	}
 }
 
-// TestReadLongRecord checks that a huge record length is not refused by itself: a key may have more than 1 GiB of history.
+// TestReadLongRecord checks that a huge record length is not refused by itself: a key may have more than 1 GiB of
+// history.
 func TestReadLongRecord(t *testing.T) {
 	b := codec.AppendUint(append(dump(t, newTestState(t))[:12:12], recKey), 1<<40)
 	if _, err := Read(bytes.NewReader(b), func() error { return nil }); !errors.Is(err, io.ErrUnexpectedEOF) {

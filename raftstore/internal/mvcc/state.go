@@ -139,14 +139,14 @@ type OpResult struct {
 	Txn   *Result
 }
 
-// ApplyGroup applies a group from the entry at index and term, and reports each operation's outcome to done, which may be
-// nil. It returns the session ID, a new one if the group opens a session, or 0 if the group was ignored and always will be.
-// An error means that the group cannot be decoded.
+// ApplyGroup applies a group from the entry at index and term, and reports each operation's outcome to done, which may
+// be nil. It returns the session ID, a new one if the group opens a session, or 0 if the group was ignored and always
+// will be. An error means that the group cannot be decoded.
 //
-// A group is ignored if its session has already applied the same or a higher sequence number, or has been evicted; session
-// IDs are never reused. So a group is applied at most once, even if it is sent twice, left behind by a deposed leader or
-// overtaken. A node that sees one of its groups applied knows that its earlier pending ones never will be (Raft thesis,
-// 6.3).
+// A group is ignored if its session has already applied the same or a higher sequence number, or has been evicted;
+// session IDs are never reused. So a group is applied at most once, even if it is sent twice, left behind by a deposed
+// leader or overtaken. A node that sees one of its groups applied knows that its earlier pending ones never will be
+// (Raft thesis, 6.3).
 func (s *State) ApplyGroup(index, term uint64, g Group, done func(i int, o Outcome)) (uint64, error) {
 	id, seq := g.Session, g.Seq
 	if id == 0 {
@@ -186,8 +186,8 @@ func (s *State) ApplyGroup(index, term uint64, g Group, done func(i int, o Outco
 	return id, nil
 }
 
-// evictOldestSession drops the least recently used session. If its node is still running, it sees its next group ignored and
-// opens a new session.
+// evictOldestSession drops the least recently used session. If its node is still running, it sees its next group
+// ignored and opens a new session.
 func (s *State) evictOldestSession() {
 	id, low := uint64(0), ^uint64(0)
 	for k, x := range s.sessions { // ties go to the lower ID, so map order does not matter
@@ -267,7 +267,8 @@ func (s *State) applyOperation(index, term uint64, o *operation, wantResult bool
 	return Outcome{Rev: s.rev}
 }
 
-// TakeTouchedLeases returns the leases granted or ended since the last call. Views made afterwards reflect these changes.
+// TakeTouchedLeases returns the leases granted or ended since the last call. Views made afterwards reflect these
+// changes.
 func (s *State) TakeTouchedLeases() []int64 {
 	t := s.touched
 	s.touched = nil

@@ -15,8 +15,8 @@ import (
 
 func TestMain(m *testing.M) { leak.Main(m) }
 
-// TestAgainstNaive applies random encoded operations to the state and to the naive model. It compares their results, every
-// readable revision, the history, and a copy restored from a snapshot.
+// TestAgainstNaive applies random encoded operations to the state and to the naive model. It compares their results,
+// every readable revision, the history, and a copy restored from a snapshot.
 func TestAgainstNaive(t *testing.T) {
 	for seed := range scale.Seeds(t, 150) {
 		rng := rand.New(rand.NewSource(int64(seed)))
@@ -90,7 +90,9 @@ func TestAgainstNaive(t *testing.T) {
 				tx := sc.txn(0, map[string]bool{}, &dels)
 				fixUnchanged(tx, floor)
 				op = EncodeTxn(tx)
-				tx.Check(1<<20, func(path, reason string) { t.Fatalf("seed %d step %d: %s %s", seed, step, path, reason) })
+				tx.Check(1<<20, func(path, reason string) {
+					t.Fatalf("seed %d step %d: %s %s", seed, step, path, reason)
+				})
 				rev := n.rev()
 				status = n.possible(tx, floor)
 				if status == Compacted {
@@ -115,7 +117,8 @@ func TestAgainstNaive(t *testing.T) {
 					rev = n.rev()
 				}
 				if got.Status != status || got.Rev != rev {
-					t.Fatalf("seed %d step %d: status %d at %d, want %d at %d", seed, step, got.Status, got.Rev, status, rev)
+					t.Fatalf("seed %d step %d: status %d at %d, want %d at %d",
+						seed, step, got.Status, got.Rev, status, rev)
 				}
 				if want != nil {
 					if f := flattenResult(tx, got.Res, nil); !slices.Equal(f, want) {
@@ -176,7 +179,8 @@ func compareWithNaive(t *testing.T, seed uint64, s *State, n *naive, floor uint6
 	t.Helper()
 	v := s.View()
 	if v.Rev != n.rev() || v.Floor != floor || v.Keys != len(n.now()) {
-		t.Fatalf("seed %d: revision %d floor %d keys %d, want %d %d %d", seed, v.Rev, v.Floor, v.Keys, n.rev(), floor, len(n.now()))
+		t.Fatalf("seed %d: revision %d floor %d keys %d, want %d %d %d",
+			seed, v.Rev, v.Floor, v.Keys, n.rev(), floor, len(n.now()))
 	}
 	size := int64(0)
 	for k, x := range n.now() {
@@ -295,8 +299,8 @@ func throughSnapshot(t *testing.T, s *State) *State {
 	return out
 }
 
-// Two states that apply the same entries stay bit-identical, although history is trimmed and one of them is restored from
-// snapshots at random points.
+// Two states that apply the same entries stay bit-identical, although history is trimmed and one of them is restored
+// from snapshots at random points.
 func TestDeterminism(t *testing.T) {
 	for seed := range scale.Seeds(t, 30) {
 		rng := rand.New(rand.NewSource(int64(seed)))
@@ -326,7 +330,11 @@ func TestDeterminism(t *testing.T) {
 			}
 			entry := append(AppendGroup(AppendEntry(nil, EntryVersion), 1+i%3, 1+i/3, n), ops...)
 			for _, s := range []*State{a, b} {
-				if err := DecodeEntry(entry, EntryVersion, func(g Group) error { _, err := s.ApplyGroup(i+1, 1, g, nil); return err }); err != nil {
+				err := DecodeEntry(entry, EntryVersion, func(g Group) error {
+					_, err := s.ApplyGroup(i+1, 1, g, nil)
+					return err
+				})
+				if err != nil {
 					t.Fatal(err)
 				}
 				s.SetApplied(i+1, 1)
@@ -351,7 +359,8 @@ func TestVoidGroups(t *testing.T) {
 		t.Helper()
 		index++
 		id := uint64(0)
-		entry := append(AppendGroup(AppendEntry(nil, EntryVersion), session, seq, 1), EncodeTxn(&Txn{Then: []Op{{Kind: PutKey, Key: "k"}}})...)
+		entry := append(AppendGroup(AppendEntry(nil, EntryVersion), session, seq, 1),
+			EncodeTxn(&Txn{Then: []Op{{Kind: PutKey, Key: "k"}}})...)
 		if session == 0 {
 			entry = AppendGroup(AppendEntry(nil, EntryVersion), 0, seq, 0)
 		}
@@ -364,7 +373,8 @@ func TestVoidGroups(t *testing.T) {
 		return id
 	}
 	for i, c := range []struct{ session, seq, want uint64 }{
-		{1, 1, 0}, {0, 99, 1}, {1, 1, 1}, {1, 1, 0}, {1, 3, 1}, {1, 2, 0}, {1, 3, 0}, {1, 4, 1}, {0, 99, 2}, {2, 7, 2}, {3, 1, 0},
+		{1, 1, 0}, {0, 99, 1}, {1, 1, 1}, {1, 1, 0}, {1, 3, 1}, {1, 2, 0}, {1, 3, 0}, {1, 4, 1}, {0, 99, 2}, {2, 7, 2},
+		{3, 1, 0},
 	} {
 		if got := run(c.session, c.seq); got != c.want {
 			t.Errorf("%d: session %d group %d: %d, want %d", i, c.session, c.seq, got, c.want)
@@ -389,10 +399,15 @@ func TestVoidGroups(t *testing.T) {
 func FuzzEntry(f *testing.F) {
 	f.Add(append(AppendGroup(AppendEntry(nil, EntryVersion), 1, 1, 1), EncodeTxn(&Txn{
 		Conds: []Cond{{Span: KeySpan("a"), Field: Value, Bytes: []byte("x")}, {Span: PrefixSpan("p"), Number: 3}},
-		Then:  []Op{{Kind: PutKey, Key: "k", Value: []byte("v"), Lease: 1}, {Kind: Nested, Txn: &Txn{Else: []Op{{Kind: GetKey, Span: Span{Inf: true}}}}}},
-		Else:  []Op{{Kind: DeleteKey, Span: PrefixSpan("p"), Flags: Prev}},
+		Then: []Op{
+			{Kind: PutKey, Key: "k", Value: []byte("v"), Lease: 1},
+			{Kind: Nested, Txn: &Txn{Else: []Op{{Kind: GetKey, Span: Span{Inf: true}}}}},
+		},
+		Else: []Op{{Kind: DeleteKey, Span: PrefixSpan("p"), Flags: Prev}},
 	})...))
-	f.Add(append(AppendGroup(AppendEntry(nil, EntryVersion), 1, 1, 5), slices.Concat(EncodeBeginTerm(), EncodeGrant(1, 2, "n"), EncodeCheckpoint(1, []LeaseRef{{1, 1, 1}}), EncodeExpire(1, []LeaseRef{{1, 1, 0}}), EncodeCompact(1))...))
+	f.Add(append(AppendGroup(AppendEntry(nil, EntryVersion), 1, 1, 5),
+		slices.Concat(EncodeBeginTerm(), EncodeGrant(1, 2, "n"), EncodeCheckpoint(1, []LeaseRef{{1, 1, 1}}),
+			EncodeExpire(1, []LeaseRef{{1, 1, 0}}), EncodeCompact(1))...))
 	for version := uint16(FirstVersion); version <= EntryVersion; version++ {
 		ops := everyOp(version)
 		f.Add(append(AppendGroup(AppendEntry(nil, version), 1, 1, len(ops)), slices.Concat(ops...)...))

@@ -48,8 +48,8 @@ func (t *tree) clone() tree {
 func (n *treeNode) itemAt(i int) item      { return item{n.ranks[i], n.refs[i]} }
 func (n *treeNode) putItem(i int, it item) { n.ranks[i], n.refs[i] = it.rank, it.ref }
 
-// countRanksBelow first finds the cache line and then the place in it. Unlike those of a binary search, its loads do not
-// depend on each other, so a cold node costs one memory latency.
+// countRanksBelow first finds the cache line and then the place in it. Unlike those of a binary search, its loads do
+// not depend on each other, so a cold node costs one memory latency.
 func (n *treeNode) countRanksBelow(rank uint64) int {
 	ranks, count := n.ranks[:n.len], 0
 	for i := ranksPerLine - 1; i < len(ranks); i += ranksPerLine {

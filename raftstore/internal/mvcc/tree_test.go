@@ -15,7 +15,8 @@ func checkTreeShape(t *testing.T, n *treeNode) (height int) {
 		child := n.children[i]
 		below := checkTreeShape(t, child)
 		if child.len == 0 || child.itemAt(0) != n.itemAt(i) || i > 0 && below != height {
-			t.Fatalf("child %d has %d items and height %d, and begins with %v under %v", i, child.len, below, child.itemAt(0), n.itemAt(i))
+			t.Fatalf("child %d has %d items and height %d, and begins with %v under %v",
+				i, child.len, below, child.itemAt(0), n.itemAt(i))
 		}
 		height = below
 	}
@@ -73,7 +74,8 @@ func checkTreeWalks(t *testing.T, tr tree, k searchKey, model []ref, i int) {
 	tr.root.ascendFrom(&k, func(it item) bool { up = append(up, it.ref); return true })
 	tr.root.descendFrom(&k, func(it item) bool { down = append(down, it.ref); return true })
 	slices.Reverse(down)
-	if !slices.Equal(up, present(model[i:])) || !slices.Equal(down, present(model[:i+1])) || tr.len != len(present(model)) {
+	if !slices.Equal(up, present(model[i:])) || !slices.Equal(down, present(model[:i+1])) ||
+		tr.len != len(present(model)) {
 		t.Fatalf("from key %d: %d items upwards and %d downwards, of %d", i, len(up), len(down), tr.len)
 	}
 }

@@ -167,7 +167,8 @@ func appendOps(b []byte, ops []Op) []byte {
 	return b
 }
 
-// opBuffer lends the memory for decoded Ops, which would otherwise be most of the garbage of applying a log. A nil one allocates.
+// opBuffer lends the memory for decoded Ops, which would otherwise be most of the garbage of applying a log. A nil one
+// allocates.
 type opBuffer []Op
 
 const maxBufferedOps = 4096

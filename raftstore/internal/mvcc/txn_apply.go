@@ -78,7 +78,9 @@ func (t *Txn) chosenBranch() []Op {
 
 // containsPut reports whether the chosen branch puts a key.
 func (t *Txn) containsPut() bool {
-	return slices.ContainsFunc(t.chosenBranch(), func(o Op) bool { return o.Kind == PutKey || o.Kind == Nested && o.Txn.containsPut() })
+	return slices.ContainsFunc(t.chosenBranch(), func(o Op) bool {
+		return o.Kind == PutKey || o.Kind == Nested && o.Txn.containsPut()
+	})
 }
 
 // checkApplicable returns the status of the first chosen operation that cannot be applied, or OK. key is set for NoKey.
@@ -254,7 +256,10 @@ func (w *txnWriter) runOp(o *Op, r *OpResult) {
 		w.putKey(o.Key, value, lease, old, at)
 	case DeleteKey:
 		var gone []Version
-		w.s.liveKeyspace().walkSpan(o.Span, ^uint64(0), false, func(v Version) bool { gone = append(gone, v); return true })
+		w.s.liveKeyspace().walkSpan(o.Span, ^uint64(0), false, func(v Version) bool {
+			gone = append(gone, v)
+			return true
+		})
 		for _, v := range gone {
 			prev(v)
 			w.deleteKey(v.Key())
@@ -285,7 +290,9 @@ func (w *txnWriter) readRange(o *Op) QueryResult {
 	} else if q.At != 0 {
 		at = q.At
 	}
-	return runQuery(q, o.Limit, func(f func(Version) bool) { w.s.liveKeyspace().walkSpan(o.Span, at, o.Flags&Reverse != 0, f) })
+	return runQuery(q, o.Limit, func(f func(Version) bool) {
+		w.s.liveKeyspace().walkSpan(o.Span, at, o.Flags&Reverse != 0, f)
+	})
 }
 
 // appendVersion writes a new version of key. old is the previous version, if any, and at is its location.

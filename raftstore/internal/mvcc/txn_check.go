@@ -18,8 +18,8 @@ func CheckKey(key string) string {
 }
 
 // Check calls bad with the path and reason of each error in t. A transaction may have at most parts conditions and
-// operations, and may write each key once. Writes in all nested transactions count together; only the two branches of one
-// transaction exclude each other. Deletions may overlap.
+// operations, and may write each key once. Writes in all nested transactions count together; only the two branches of
+// one transaction exclude each other. Deletions may overlap.
 func (t *Txn) Check(parts int, bad func(path, reason string)) {
 	n := 0
 	t.checkBranches("", &n, bad)
@@ -53,7 +53,10 @@ func (t *Txn) checkBranches(path string, parts *int, bad func(path, reason strin
 		}
 	}
 	isNested := path != ""
-	return [2]writeSet{checkOps(t.Then, path+"Then", isNested, parts, bad), checkOps(t.Else, path+"Else", isNested, parts, bad)}
+	return [2]writeSet{
+		checkOps(t.Then, path+"Then", isNested, parts, bad),
+		checkOps(t.Else, path+"Else", isNested, parts, bad),
+	}
 }
 
 func checkOps(ops []Op, path string, isNested bool, parts *int, bad func(path, reason string)) (w writeSet) {
@@ -104,7 +107,8 @@ func checkOps(ops []Op, path string, isNested bool, parts *int, bad func(path, r
 	return w
 }
 
-// reportOverlaps reports the first key that both w and o write. Reporting all could take gigabytes for a request of 100 KB.
+// reportOverlaps reports the first key that both w and o write. Reporting all could take gigabytes for a request of 100
+// KB.
 func (w *writeSet) reportOverlaps(o writeSet, path string, bad func(path, reason string)) {
 	var first, format string
 	found := func(key, why string) {

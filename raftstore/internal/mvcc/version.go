@@ -8,8 +8,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 )
 
-// Version is one version of a key. The zero Version does not exist, and all its numbers are 0. A Version may be stored and
-// copied, and keeps its chunk in memory. Its exported methods return copies and are safe for concurrent use.
+// Version is one version of a key. The zero Version does not exist, and all its numbers are 0. A Version may be stored
+// and copied, and keeps its chunk in memory. Its exported methods return copies and are safe for concurrent use.
 type Version struct {
 	c  *chunk
 	at uint32
@@ -101,8 +101,8 @@ func (v Version) Mod() uint64 { return v.headerField(atMod) }
 // Count returns the number of puts since the key was created, or 0 for a tombstone.
 func (v Version) Count() uint64 { return v.headerField(atCount) & maxCount }
 
-// Run gives the order of a transaction's writes, which the history has by key. They were made in runs of ascending keys, and this is
-// the number of the version's run.
+// Run gives the order of a transaction's writes, which the history has by key. They were made in runs of ascending
+// keys, and this is the number of the version's run.
 func (v Version) Run() uint16 { return uint16(v.headerField(atCount) >> 48) }
 
 // setRun must be called before a view has the version.

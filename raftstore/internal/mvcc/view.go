@@ -25,8 +25,8 @@ type View struct {
 	history  []ref
 }
 
-// View returns a view in O(1): the trees are copy-on-write. Its memory stays allocated while the view, or a Version from it,
-// is reachable.
+// View returns a view in O(1): the trees are copy-on-write. Its memory stays allocated while the view, or a Version
+// from it, is reachable.
 func (s *State) View() *View {
 	return &View{
 		Rev: s.rev, Floor: max(s.floor, 1), Keys: s.live, Bytes: s.bytes, Memory: s.arena.size, Size: s.quotaUsage(),
@@ -92,8 +92,8 @@ func (v *View) Attached(id int64, f func(key string) bool) { v.attached.walkLeas
 // LeaseCount returns the number of leases.
 func (v *View) LeaseCount() int { return v.leases.Len() }
 
-// NextConfigOp returns the next operation that the leader must propose, or nil. It first raises the entry version to common,
-// the highest that all nodes support. From SettingsVersion on, it applies the settings want.
+// NextConfigOp returns the next operation that the leader must propose, or nil. It first raises the entry version to
+// common, the highest that all nodes support. From SettingsVersion on, it applies the settings want.
 func (v *View) NextConfigOp(common uint16, want Settings) []byte {
 	switch {
 	case common > v.Version:

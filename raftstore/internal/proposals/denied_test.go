@@ -66,7 +66,12 @@ func TestDenied(t *testing.T) {
 
 // A group that another node forged in this node's session completes none of its calls.
 func TestForged(t *testing.T) {
-	for name, forged := range map[string][][]byte{"other": {[]byte("x")}, "fewer": {}, "more": {[]byte("a"), []byte("b")}, "a part": {[]byte("")}} {
+	for name, forged := range map[string][][]byte{
+		"other":  {[]byte("x")},
+		"fewer":  {},
+		"more":   {[]byte("a"), []byte("b")},
+		"a part": {[]byte("")},
+	} {
 		o := newQueueWithSession(t)
 		a := addOp(t, o, "a")
 		seq, _, _ := o.NextGroup(time.Now(), false)

@@ -23,18 +23,19 @@ func addOpOfSize(t *testing.T, o *Queue, size int) *Call {
 	return c
 }
 
-// The first two calls are sent at once. Later calls accumulate until a group completes. Only a single large call may exceed
-// the size limit.
+// The first two calls are sent at once. Later calls accumulate until a group completes. Only a single large call may
+// exceed the size limit.
 func TestGroupLimits(t *testing.T) {
 	o := NewQueue()
 	openSession(t, o)
 	now := time.Now()
 	var sent [][]byte // groups
 	applied := func(seq int) {
-		err := mvcc.DecodeEntry(append(mvcc.AppendEntry(nil, mvcc.EntryVersion), sent[seq-1]...), mvcc.EntryVersion, func(g mvcc.Group) error {
-			o.Applied(1, uint64(seq), g.Ops, make([]mvcc.Outcome, len(g.Ops)))
-			return nil
-		})
+		err := mvcc.DecodeEntry(append(mvcc.AppendEntry(nil, mvcc.EntryVersion), sent[seq-1]...), mvcc.EntryVersion,
+			func(g mvcc.Group) error {
+				o.Applied(1, uint64(seq), g.Ops, make([]mvcc.Outcome, len(g.Ops)))
+				return nil
+			})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -7,7 +7,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
-// requeueLostGroups moves the calls of groups that will never be applied to the front of the queue. The caller holds mu.
+// requeueLostGroups moves the calls of groups that will never be applied to the front of the queue. The caller holds
+// mu.
 func (q *Queue) requeueLostGroups(bs []*sentGroup) {
 	var again []*Call
 	for _, b := range bs {
@@ -138,8 +139,8 @@ func (q *Queue) Applied(session, seq uint64, ops [][]byte, outs []mvcc.Outcome) 
 	q.Wake()
 }
 
-// SessionExpired handles a session that the state machine has dropped. Its groups in flight will never be applied, so they
-// are sent again in a new session.
+// SessionExpired handles a session that the state machine has dropped. Its groups in flight will never be applied, so
+// they are sent again in a new session.
 func (q *Queue) SessionExpired(session uint64) {
 	q.mu.Lock()
 	if session == q.session {
@@ -156,7 +157,8 @@ func (q *Queue) SessionExpired(session uint64) {
 func (q *Queue) SnapshotRestored(last uint64, known bool) {
 	q.mu.Lock()
 	n := 0
-	for n < len(q.inFlight) && (!known || q.inFlight[n].seq <= last) { // a session may have expired before or after its groups
+	for n < len(q.inFlight) && (!known || q.inFlight[n].seq <= last) {
+		// A session may have expired before or after its groups.
 		n++
 	}
 	gone := q.inFlight[:n]

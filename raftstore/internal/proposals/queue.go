@@ -60,9 +60,10 @@ func (b *sentGroup) matchesOps(ops [][]byte) bool {
 }
 
 const (
-	// maxInFlight is the number of groups in flight; further calls accumulate for the next group. The leader can write one
-	// group while another travels to the followers. More groups would only be smaller and cost more CPU per put. A follower
-	// has an extra round trip, so it may send one more group while fewer than extraGroupMaxCalls calls are in flight.
+	// maxInFlight is the number of groups in flight; further calls accumulate for the next group. The leader can write
+	// one group while another travels to the followers. More groups would only be smaller and cost more CPU per put. A
+	// follower has an extra round trip, so it may send one more group while fewer than extraGroupMaxCalls calls are in
+	// flight.
 	maxInFlight        = 2
 	extraGroupMaxCalls = 64
 
@@ -72,11 +73,12 @@ const (
 
 // Queue batches calls into groups and tracks their outcomes. It is safe for concurrent use.
 //
-// Each group has the next sequence number of a session, and the state machine applies a session's groups only in ascending
-// order. So the local state machine decides every outcome. If it applies a group, the calls complete. If it applies a later
-// group first, the earlier one can never be applied, and its calls are sent again in a new group. If a group may be lost (a
-// new leader, a broken connection), an empty group is sent after it as a probe, which forces the decision. An operation is
-// thus sent again only once its first attempt is known to be lost, and no node has to cache results.
+// Each group has the next sequence number of a session, and the state machine applies a session's groups only in
+// ascending order. So the local state machine decides every outcome. If it applies a group, the calls complete. If it
+// applies a later group first, the earlier one can never be applied, and its calls are sent again in a new group. If a
+// group may be lost (a new leader, a broken connection), an empty group is sent after it as a probe, which forces the
+// decision. An operation is thus sent again only once its first attempt is known to be lost, and no node has to cache
+// results.
 type Queue struct {
 	ready chan struct{}
 
@@ -150,8 +152,8 @@ func (q *Queue) Abandon(c *Call) (inFlight bool) {
 	return false
 }
 
-// YieldToCallers yields the processor while the queue grows, a bounded number of times. The callers of a completed group
-// often call again at once, and would otherwise just miss the next group.
+// YieldToCallers yields the processor while the queue grows, a bounded number of times. The callers of a completed
+// group often call again at once, and would otherwise just miss the next group.
 func (q *Queue) YieldToCallers() {
 	last := -1
 	for range 8 {

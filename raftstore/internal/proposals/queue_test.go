@@ -14,8 +14,9 @@ import (
 
 func TestMain(m *testing.M) { leak.Main(m) }
 
-// Several nodes send calls through a log that loses, repeats, delays, reorders and rejects groups, and is sometimes replaced
-// by a snapshot. A successful call was applied exactly once, a failed one never, and all calls complete once the faults end.
+// Several nodes send calls through a log that loses, repeats, delays, reorders and rejects groups, and is sometimes
+// replaced by a snapshot. A successful call was applied exactly once, a failed one never, and all calls complete once
+// the faults end.
 func TestExactlyOnce(t *testing.T) {
 	told, unknowns, again := 0, 0, uint64(0)
 	for seed := range scale.Seeds(t, 400) {
@@ -37,26 +38,27 @@ func TestExactlyOnce(t *testing.T) {
 		apply := func(b []byte) {
 			index++
 			skip := rng.Intn(40) == 0 // this node sees a snapshot instead
-			err := mvcc.DecodeEntry(append(mvcc.AppendEntry(nil, mvcc.EntryVersion), b...), mvcc.EntryVersion, func(g mvcc.Group) error {
-				outs := make([]mvcc.Outcome, len(g.Ops))
-				id, err := state.ApplyGroup(index, 1, g, func(i int, o mvcc.Outcome) { outs[i] = o })
-				for _, n := range nodes {
-					session, nonce := n.out.Session()
-					last, known := state.LastSequence(session)
-					switch {
-					case g.Session == 0 && g.Seq == nonce && !skip:
-						n.out.SessionOpened(nonce, id)
-					case g.Session != session || session == 0:
-					case skip:
-						n.out.SnapshotRestored(last, known)
-					case id != 0:
-						n.out.Applied(session, g.Seq, g.Ops, outs)
-					case !known:
-						n.out.SessionExpired(session)
+			err := mvcc.DecodeEntry(append(mvcc.AppendEntry(nil, mvcc.EntryVersion), b...), mvcc.EntryVersion,
+				func(g mvcc.Group) error {
+					outs := make([]mvcc.Outcome, len(g.Ops))
+					id, err := state.ApplyGroup(index, 1, g, func(i int, o mvcc.Outcome) { outs[i] = o })
+					for _, n := range nodes {
+						session, nonce := n.out.Session()
+						last, known := state.LastSequence(session)
+						switch {
+						case g.Session == 0 && g.Seq == nonce && !skip:
+							n.out.SessionOpened(nonce, id)
+						case g.Session != session || session == 0:
+						case skip:
+							n.out.SnapshotRestored(last, known)
+						case id != 0:
+							n.out.Applied(session, g.Seq, g.Ops, outs)
+						case !known:
+							n.out.SessionExpired(session)
+						}
 					}
-				}
-				return err
-			})
+					return err
+				})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -147,7 +149,8 @@ func TestExactlyOnce(t *testing.T) {
 				}
 				if n.gone[key] {
 					if v.Exists() && !n.left[key] {
-						t.Errorf("seed %d node %d: %s was applied after its caller was told that it would not be", seed, i, key)
+						t.Errorf("seed %d node %d: %s was applied after its caller was told that it would not be",
+							seed, i, key)
 					}
 					continue
 				}

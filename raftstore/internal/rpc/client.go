@@ -33,8 +33,8 @@ type pendingCall struct {
 	done  func(body []byte, err error)
 }
 
-// Call sends a request. done is called once, on any goroutine and possibly before Call returns, and must not block. Errors:
-// ErrConnectionLost if the effect is unknown; ErrNotLeader, ErrDenied or *RefusedError if there was none.
+// Call sends a request. done is called once, on any goroutine and possibly before Call returns, and must not block.
+// Errors: ErrConnectionLost if the effect is unknown; ErrNotLeader, ErrDenied or *RefusedError if there was none.
 func (c *Client) Call(kind byte, body []byte, done func(body []byte, err error)) {
 	c.mu.Lock()
 	if c.failure != nil || len(c.pending) >= maxPending {
@@ -128,8 +128,8 @@ func (c *Client) dialAndReadReplies() error {
 	}
 }
 
-// ClientFor returns the client for a node, and creates it if necessary. A failed client is reused for RedialDelay, so that a
-// peer that is down is not dialed for each call.
+// ClientFor returns the client for a node, and creates it if necessary. A failed client is reused for RedialDelay, so
+// that a peer that is down is not dialed for each call.
 func (e *Endpoint) ClientFor(id datadir.NodeID) *Client {
 	return e.getOrStartClient(string(id), &Client{to: id})
 }

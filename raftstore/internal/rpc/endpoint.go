@@ -1,5 +1,5 @@
-// Package rpc connects the nodes of a store, and its clients. One port carries Raft's connections, the store's own calls and the
-// clients' sessions. Each connection begins with a hello that says which of them it is.
+// Package rpc connects the nodes of a store, and its clients. One port carries Raft's connections, the store's own
+// calls and the clients' sessions. Each connection begins with a hello that says which of them it is.
 package rpc
 
 import (
@@ -78,7 +78,8 @@ const (
 	maxPeerAddrs = 4096
 	maxOpen      = 4096 // connections; a pair of nodes needs fewer than ten
 	// maxUnidentified limits the inbound connections that have not sent a hello; each costs a goroutine. The oldest is
-	// closed rather than the newest refused, so that idle connections cannot lock out nodes, which send their hello at once.
+	// closed rather than the newest refused, so that idle connections cannot lock out nodes, which send their hello at
+	// once.
 	maxUnidentified = 256
 )
 
@@ -122,8 +123,8 @@ func (e *Endpoint) Advertise() string { return e.cfg.Advertise }
 // Serve begins to accept connections.
 func (e *Endpoint) Serve() { e.goUnlessDisconnected(e.acceptConnections) }
 
-// Disconnect closes the listener and all connections without waiting for goroutines. After it returns, nothing is sent or
-// received.
+// Disconnect closes the listener and all connections without waiting for goroutines. After it returns, nothing is sent
+// or received.
 func (e *Endpoint) Disconnect() {
 	e.mu.Lock()
 	if e.disconnected {

@@ -208,7 +208,8 @@ func TestHelloRefuses(t *testing.T) {
 			return err
 		}
 		one, two := datadir.ClusterID{1}, datadir.ClusterID{2}
-		if err := dial(a, purposeCall, "", "other:7"); !errors.As(err, &no) || !errors.Is(err, ErrCluster) || !errors.Is(a.RecentRefusal(), ErrCluster) {
+		err := dial(a, purposeCall, "", "other:7")
+		if !errors.As(err, &no) || !errors.Is(err, ErrCluster) || !errors.Is(a.RecentRefusal(), ErrCluster) {
 			t.Errorf("another name: %v", err)
 		}
 		if err := dial(a, purposeCall, "b#ffffffffffffffff", "b:7"); !errors.As(err, &no) {
@@ -235,7 +236,8 @@ func TestHelloRefuses(t *testing.T) {
 		strict := listen(t, n, "strict", func(c *Config) { c.MayVote = func(name string) bool { return name == "b" } })
 		strict.updateIdentity(func(i *datadir.Identity) { i.Cluster = one })
 		for _, from := range []*testEndpoint{a, b} {
-			raft, call := dial(from, purposeRaft, strict.identity().ID, "strict:7"), dial(from, purposeCall, strict.identity().ID, "strict:7")
+			raft := dial(from, purposeRaft, strict.identity().ID, "strict:7")
+			call := dial(from, purposeCall, strict.identity().ID, "strict:7")
 			if errors.Is(raft, ErrDenied) != (from == a) || from == b && raft != nil || call != nil {
 				t.Errorf("%s and one that does not let it vote: %v, %v", from.identity().ID, raft, call)
 			}
@@ -337,7 +339,9 @@ func TestMutual(t *testing.T) {
 	for auth := range tls.RequireAndVerifyClientCert + 1 {
 		weak := &tls.Config{ClientAuth: auth}
 		all := map[string]*tls.Config{"itself": certs.Mutual(weak)}
-		by := certs.Mutual(&tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return weak, nil }})
+		by := certs.Mutual(&tls.Config{
+			GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return weak, nil },
+		})
 		chosen, err := by.GetConfigForClient(nil)
 		if err != nil {
 			t.Fatal(err)
@@ -398,7 +402,10 @@ func TestMalformedHello(t *testing.T) {
 		t.Errorf("one that speaks ours too is told %q", out)
 	}
 	// An oversized frame, and an unsolicited response.
-	for _, bad := range [][]byte{{0xff, 0xff, 0xff, 0xff, 1, 0, 0, 0, 0, 0, 0, 0, 0}, encodeFrame(kindReply, 1, []byte{0})} {
+	for _, bad := range [][]byte{
+		{0xff, 0xff, 0xff, 0xff, 1, 0, 0, 0, 0, 0, 0, 0, 0},
+		encodeFrame(kindReply, 1, []byte{0}),
+	} {
 		if out := exchangeRawBytes(t, append(rawHello(1, 1, "c"), bad...)); bytes.Contains(out, []byte("panic")) {
 			t.Error(out)
 		}

@@ -14,7 +14,13 @@ var update = flag.Bool("update", false, "write testdata anew")
 
 // TestGolden pins the encoding of the hello and of frames.
 func TestGolden(t *testing.T) {
-	h := hello{clusterName: "cluster", cluster: datadir.ClusterID{9}, id: "a#0123456789abcdef", addr: "10.0.0.1:7000", to: "b#fedcba9876543210"}
+	h := hello{
+		clusterName: "cluster",
+		cluster:     datadir.ClusterID{9},
+		id:          "a#0123456789abcdef",
+		addr:        "10.0.0.1:7000",
+		to:          "b#fedcba9876543210",
+	}
 	got := append(rawHello(1, 1, "c"), h.encodeBody()...)
 	got = append(got, encodeFrame(3, 77, []byte("a "), []byte("call"))...)
 	got = append(got, encodeFrame(kindReply, 77, []byte{byte(Refused)}, []byte("why"))...)
@@ -35,7 +41,8 @@ func TestGolden(t *testing.T) {
 		t.Errorf("%+v, %v", back, err)
 	}
 	// The lower of the two versions is negotiated.
-	if out := exchangeRawBytes(t, rawHello(1, 9, "c")); len(out) < 3 || out[0] != helloOK || out[1] != versionMax || out[2] != 0 {
+	out := exchangeRawBytes(t, rawHello(1, 9, "c"))
+	if len(out) < 3 || out[0] != helloOK || out[1] != versionMax || out[2] != 0 {
 		t.Errorf("a program that knows more is told %q", out)
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 )
 
-// A frame is: uint32 length of the body, byte kind, uint64 call ID, body. A reply has kind 0, the ID of its request, and a
-// body that begins with a Status.
+// A frame is: uint32 length of the body, byte kind, uint64 call ID, body. A reply has kind 0, the ID of its request,
+// and a body that begins with a Status.
 const (
 	kindReply   = 0
 	frameHeader = 13

@@ -10,15 +10,16 @@ import (
 const (
 	guestCalls        = 64
 	guestRequestBytes = 1 << 20
-	// guestPatience is how long one call may wait in all for the guest to read. Meanwhile it keeps an old state of the store in memory.
+	// guestPatience is how long one call may wait in all for the guest to read. Meanwhile it keeps an old state of the
+	// store in memory.
 	guestPatience = time.Minute
 )
 
-// ServeGuest serves one session on a connection that the caller has authenticated, until that, ctx or the endpoint ends. It closes
-// the connection, and returns when all calls have ended. An error means that there was no session.
+// ServeGuest serves one session on a connection that the caller has authenticated, until that, ctx or the endpoint
+// ends. It closes the connection, and returns when all calls have ended. An error means that there was no session.
 func (e *Endpoint) ServeGuest(ctx context.Context, nc net.Conn, serve func(context.Context, *ServerCall) []byte) error {
-	// The wrapper hides a *tls.Conn, whose certificates are the caller's business. The endpoint learns of the connection only after
-	// the hello, so that silent guests do not use up the peers' limits.
+	// The wrapper hides a *tls.Conn, whose certificates are the caller's business. The endpoint learns of the
+	// connection only after the hello, so that silent guests do not use up the peers' limits.
 	c := &conn{Conn: struct{ net.Conn }{nc}, isGuest: true}
 	defer c.closeAbruptly()
 	e.mu.Lock()

@@ -20,8 +20,8 @@ import (
 //	byte code | uint16 version | uint16 length | body
 //
 // The hello's body has the cluster's name and ID, the sender's ID and address, and the ID that it expects to reach. The
-// reply's body has the same fields, or an error text if the code is not helloOK. If only one side uses TLS, the refusal is
-// sent in plain text, so that both sides can report the cause. A client has at most the cluster's name.
+// reply's body has the same fields, or an error text if the code is not helloOK. If only one side uses TLS, the refusal
+// is sent in plain text, so that both sides can report the cause. A client has at most the cluster's name.
 const (
 	purposeRaft   = 'R'
 	purposeCall   = 'C'
@@ -160,7 +160,8 @@ func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
 	if err != nil {
 		var plain tls.RecordHeaderError
 		if errors.As(err, &plain) && plain.Conn != nil && string(plain.RecordHeader[1:]) == magic[:4] {
-			_, _ = plain.Conn.Write(encodeHelloReply(helloCert, versionMax, e.cfg.Identity().ID.Name()+" speaks TLS, which the caller does not"))
+			_, _ = plain.Conn.Write(encodeHelloReply(helloCert, versionMax,
+				e.cfg.Identity().ID.Name()+" speaks TLS, which the caller does not"))
 		}
 		return 0, peer, err
 	}
@@ -174,11 +175,14 @@ func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
 		_, _ = c.Write(encodeHelloReply(helloCert, versionMax, "")) // the TLS client sees that this is not TLS
 		return 0, peer, fmt.Errorf("%w: the other side speaks TLS, which this node does not", ErrCertificate)
 	}
-	if string(head[1:1+len(magic)]) != magic || purpose != purposeRaft && purpose != purposeCall && (purpose != purposeClient || e.cfg.AdmitClient == nil) {
+	if string(head[1:1+len(magic)]) != magic ||
+		purpose != purposeRaft && purpose != purposeCall && (purpose != purposeClient || e.cfg.AdmitClient == nil) {
 		return 0, peer, errors.New("rpc: not a raftstore connection") // other protocols get no reply
 	}
 	rest := head[1+len(magic):]
-	low, high, n := binary.LittleEndian.Uint16(rest), binary.LittleEndian.Uint16(rest[2:]), binary.LittleEndian.Uint16(rest[4:])
+	low := binary.LittleEndian.Uint16(rest)
+	high := binary.LittleEndian.Uint16(rest[2:])
+	n := binary.LittleEndian.Uint16(rest[4:])
 	if n > maxHello {
 		return 0, peer, codec.ErrMalformed
 	}
@@ -196,7 +200,8 @@ func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
 		return 0, peer, r
 	}
 	if high < versionMin || low > versionMax {
-		return refuse(helloVersion, "the caller supports versions %d to %d, the receiver %d to %d", low, high, versionMin, versionMax)
+		return refuse(helloVersion, "the caller supports versions %d to %d, the receiver %d to %d",
+			low, high, versionMin, versionMax)
 	}
 	peer, err = decodeHello(body, purpose != purposeClient)
 	if err != nil {
@@ -211,7 +216,8 @@ func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
 	}
 	switch {
 	case purpose == purposeClient && peer.clusterName != "" && peer.clusterName != me.clusterName:
-		return refuse(helloCluster, "the client asks for cluster %q, and %s belongs to %q", peer.clusterName, me.id.Name(), me.clusterName)
+		return refuse(helloCluster, "the client asks for cluster %q, and %s belongs to %q",
+			peer.clusterName, me.id.Name(), me.clusterName)
 	case c.isGuest && purpose != purposeClient:
 		return refuse(helloDenied, "a guest may only be a client")
 	case c.isGuest:
@@ -222,11 +228,13 @@ func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
 	case !e.mayBeNode(c):
 		return refuse(helloDenied, "%s may only be a client", peer.id.Name())
 	case peer.clusterName != me.clusterName:
-		return refuse(helloCluster, "%s belongs to cluster %q, and %s to %q", peer.id.Name(), peer.clusterName, me.id.Name(), me.clusterName)
+		return refuse(helloCluster, "%s belongs to cluster %q, and %s to %q",
+			peer.id.Name(), peer.clusterName, me.id.Name(), me.clusterName)
 	case purpose == purposeRaft && me.cluster.IsZero():
 		return refuse(helloCluster, "%s has no cluster yet", me.id.Name())
 	case peer.cluster != me.cluster && (purpose == purposeRaft || !peer.cluster.IsZero() && !me.cluster.IsZero()):
-		return refuse(helloCluster, "%s belongs to cluster %s, and %s to %s", peer.id.Name(), peer.cluster, me.id.Name(), me.cluster)
+		return refuse(helloCluster, "%s belongs to cluster %s, and %s to %s",
+			peer.id.Name(), peer.cluster, me.id.Name(), me.cluster)
 	case purpose == purposeRaft && e.cfg.MayVote != nil && !e.cfg.MayVote(peer.id.Name()):
 		return refuse(helloDenied, "%s may not vote or lead", peer.id.Name())
 	case peer.to != "" && peer.to != me.id:

@@ -45,7 +45,8 @@ var (
 	ErrDenied = errors.New("raftstore: not permitted")
 )
 
-// IsRefusedCall reports whether a call reached its node and was refused there, as a kind that the node does not know is.
+// IsRefusedCall reports whether a call reached its node and was refused there, as a kind that the node does not know
+// is.
 func IsRefusedCall(err error) bool {
 	var refused *RefusedError
 	return errors.As(err, &refused) && !errors.Is(err, ErrConnectionLost)

@@ -19,8 +19,8 @@ const (
 	warnInterval      = time.Minute
 )
 
-// dialBackoff delays the next dial after a certificate was refused. Such a refusal lasts until an operator acts, and each
-// handshake is expensive for both sides. Other refusals can end at any moment, for example while a cluster forms.
+// dialBackoff delays the next dial after a certificate was refused. Such a refusal lasts until an operator acts, and
+// each handshake is expensive for both sides. Other refusals can end at any moment, for example while a cluster forms.
 type dialBackoff struct {
 	err   error
 	pause time.Duration
@@ -45,15 +45,16 @@ func (e *Endpoint) updateDialBackoff(key string, err error) {
 		delete(e.backoffs, key)
 		return
 	}
-	pause := min(max(2*e.backoffs[key].pause, e.cfg.RedialDelay), 5*e.cfg.Timeout) // shorter than RecentRefusal remembers it
+	// Shorter than RecentRefusal remembers it.
+	pause := min(max(2*e.backoffs[key].pause, e.cfg.RedialDelay), 5*e.cfg.Timeout)
 	if len(e.backoffs) >= maxRefusalRecords {
 		clear(e.backoffs)
 	}
 	e.backoffs[key] = dialBackoff{err, pause, time.Now().Add(pause)}
 }
 
-// recordFailedHello counts and logs a failed connection. Causes that need an operator are warnings, at most once a minute
-// per host. Others, such as a peer that is down, are logged at debug level.
+// recordFailedHello counts and logs a failed connection. Causes that need an operator are warnings, at most once a
+// minute per host. Others, such as a peer that is down, are logged at debug level.
 func (e *Endpoint) recordFailedHello(direction, addr string, err error) {
 	kind := ""
 	host, _, _ := net.SplitHostPort(addr)

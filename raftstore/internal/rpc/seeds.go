@@ -20,9 +20,9 @@ type resolvedSeed struct {
 	expires time.Time
 }
 
-// ExpandSeed returns all addresses that a host:port stands for, or seed itself while they are unknown. Dialing the name would
-// reach only one of them, perhaps this node, and keep that connection when the answer changes. It does not block: the name is
-// looked up in the background, at most once per Timeout. Callers must not modify the result.
+// ExpandSeed returns all addresses that a host:port stands for, or seed itself while they are unknown. Dialing the name
+// would reach only one of them, perhaps this node, and keep that connection when the answer changes. It does not block:
+// the name is looked up in the background, at most once per Timeout. Callers must not modify the result.
 func (e *Endpoint) ExpandSeed(seed string) []string {
 	resolver, _ := e.cfg.Network.(hostResolver)
 	if _, system := e.cfg.Network.(clusterparts.SystemNetwork); system {

@@ -89,7 +89,8 @@ func (e *Endpoint) handleInbound(c *conn) {
 		e.serveRequests(c, peer)
 		return
 	}
-	if e.cfg.IsRaftStuck != nil && e.cfg.IsRaftStuck() { // each of the leader's retries would hold a connection and its entries
+	if e.cfg.IsRaftStuck != nil && e.cfg.IsRaftStuck() {
+		// Each of the leader's retries would hold a connection and its entries.
 		c.closeAbruptly()
 		return
 	}

@@ -71,14 +71,20 @@ func (d *Dialer) Dial(ctx context.Context, addr string) (*Session, error) {
 	if !stop() {
 		err = ctx.Err()
 	} else if errors.Is(err, io.EOF) || errors.Is(err, codec.ErrMalformed) {
-		err = fmt.Errorf("it is not the address of a store (Config.Listen), or the node is too old to serve clients: %w", err)
+		err = fmt.Errorf(
+			"it is not the address of a store (Config.Listen), or the node is too old to serve clients: %w", err,
+		)
 	}
 	if err != nil {
 		c.closeAbruptly()
 		return nil, err
 	}
 	s := &Session{
-		Server: server.id.Name(), Addr: addr, retired: make(chan struct{}), ended: make(chan struct{}), calls: map[uint64]*Call{},
+		Server:  server.id.Name(),
+		Addr:    addr,
+		retired: make(chan struct{}),
+		ended:   make(chan struct{}),
+		calls:   map[uint64]*Call{},
 	}
 	s.writer = newBatchWriter(c, s.goUnlessEnded)
 	s.goroutines.Go(func() { s.readReplies(c) })
@@ -113,8 +119,9 @@ func (s *Session) TicketsSince() uint64 { return s.ticketsSince.Load() }
 // AdvanceTickets records a [ServerStatus.TicketsSince]. It does no harm if a late one replaces a higher.
 func (s *Session) AdvanceTickets(since uint64) { s.ticketsSince.Store(since) }
 
-// Drain closes the session without making outcomes unknown where it can help it. Calls that can be repeated fail at once. Writes get
-// half of patience to finish, and the other half to be canceled, by which the server tells whether they were proposed.
+// Drain closes the session without making outcomes unknown where it can help it. Calls that can be repeated fail at
+// once. Writes get half of patience to finish, and the other half to be canceled, by which the server tells whether
+// they were proposed.
 func (s *Session) Drain(ctx context.Context, patience time.Duration) {
 	defer s.Close()
 	s.retire()
@@ -226,7 +233,8 @@ type fragment struct {
 	body []byte
 }
 
-// Start sends a request, which begins with the kind of the call. Its only error is ErrNotBegun. The call must be closed.
+// Start sends a request, which begins with the kind of the call. Its only error is ErrNotBegun. The call must be
+// closed.
 func (s *Session) Start(request []byte, isWrite bool) (*Call, error) {
 	c := &Call{session: s, isWrite: isWrite, requestBytes: len(request), arrived: make(chan struct{}, 1)}
 	c.fragments = c.first[:0]
@@ -244,8 +252,8 @@ func (s *Session) Start(request []byte, isWrite bool) (*Call, error) {
 	return c, nil
 }
 
-// Receive returns the next message of the reply. Errors: ErrNotBegun, ErrConnectionLost, and ctx's, after which Receive may be
-// called again.
+// Receive returns the next message of the reply. Errors: ErrNotBegun, ErrConnectionLost, and ctx's, after which Receive
+// may be called again.
 func (c *Call) Receive(ctx context.Context) (message []byte, isLast bool, err error) {
 	for {
 		f, ok, err := c.takeFragment()

@@ -155,7 +155,8 @@ func (s *serverSession) startCall(id uint64, request []byte) bool {
 	return true
 }
 
-// runWorker serves one call after the other. A new goroutine for each would spend a tenth of a node's time on growing its stack.
+// runWorker serves one call after the other. A new goroutine for each would spend a tenth of a node's time on growing
+// its stack.
 func (s *serverSession) runWorker(call *ServerCall) {
 	for next := make(chan *ServerCall, 1); call != nil; call = <-next {
 		last := s.serve(call.ctx, call)

@@ -8,9 +8,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 )
 
-// A session is the connection of a client that is not a node. It carries many calls at once, in the frames of frame.go. A call
-// has one request, and one or more messages in reply. These are split into fragments, and a call may have only sessionWindow
-// bytes unread, so that neither a large reply nor a slow reader holds up the other calls.
+// A session is the connection of a client that is not a node. It carries many calls at once, in the frames of frame.go.
+// A call has one request, and one or more messages in reply. These are split into fragments, and a call may have only
+// sessionWindow bytes unread, so that neither a large reply nor a slow reader holds up the other calls.
 const (
 	frameRequest = 1 // from the client: the kind of the call, and its arguments
 	frameCancel  = 2 // from the client: end the call; its last message still comes
@@ -34,7 +34,8 @@ const (
 
 // The kinds of calls that this package knows. The others are in package raftstore.
 const (
-	// CallStatus returns a ServerStatus. Its argument is a uvarint: the nanoseconds for which the server tries to become ready.
+	// CallStatus returns a ServerStatus. Its argument is a uvarint: the nanoseconds for which the server tries to
+	// become ready.
 	CallStatus = 0
 	// CallLeases renews leases.
 	CallLeases = 11

@@ -11,8 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
-// StreamLayer provides the connections of Raft's transport. Its addresses are node IDs, because Raft stores a vote as the
-// candidate's address, and a network address can pass to another node.
+// StreamLayer provides the connections of Raft's transport. Its addresses are node IDs, because Raft stores a vote as
+// the candidate's address, and a network address can pass to another node.
 type StreamLayer struct {
 	endpoint *Endpoint
 	accepted chan *raftConn
@@ -21,8 +21,8 @@ type StreamLayer struct {
 	inUse    sync.WaitGroup // connections that Raft has accepted and not closed yet
 }
 
-// raftConn is an inbound connection that Raft's transport owns. Closing it is the last action of the goroutine that serves
-// it.
+// raftConn is an inbound connection that Raft's transport owns. Closing it is the last action of the goroutine that
+// serves it.
 type raftConn struct {
 	*conn
 	once    sync.Once
@@ -51,8 +51,8 @@ func (t *StreamLayer) Close() error {
 	return nil
 }
 
-// Accept returns the next connection for Raft. It fails only after Close, because Raft's transport treats an earlier error
-// as a fault.
+// Accept returns the next connection for Raft. It fails only after Close, because Raft's transport treats an earlier
+// error as a fault.
 func (t *StreamLayer) Accept() (net.Conn, error) {
 	select {
 	case c := <-t.accepted:

@@ -11,16 +11,16 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
-// Both sides present a certificate. The chain is verified in the handshake, and the name after the hello, because a node
-// that dials an address for the first time does not know which peer it will reach. Addresses are not checked, because nodes
-// move. Sessions are never resumed, so each connection is verified against the current authorities.
+// Both sides present a certificate. The chain is verified in the handshake, and the name after the hello, because a
+// node that dials an address for the first time does not know which peer it will reach. Addresses are not checked,
+// because nodes move. Sessions are never resumed, so each connection is verified against the current authorities.
 
-// ErrCertificate means that either side's certificate is untrusted or belongs to another node, or that only one side uses
-// TLS.
+// ErrCertificate means that either side's certificate is untrusted or belongs to another node, or that only one side
+// uses TLS.
 var ErrCertificate = errors.New("raftstore: certificate refused")
 
-// handshakeTLS verifies the certificate chains. With TLS 1.3 a client learns only on its next read that the server rejected
-// its certificate.
+// handshakeTLS verifies the certificate chains. With TLS 1.3 a client learns only on its next read that the server
+// rejected its certificate.
 func (c *conn) handshakeTLS(ctx context.Context) error {
 	t, ok := c.Conn.(*tls.Conn)
 	if !ok {
@@ -38,8 +38,8 @@ func (c *conn) certificateNames() []string {
 	return certs.Names(t.ConnectionState().PeerCertificates[0])
 }
 
-// verifyPeerName checks that the peer's certificate has the node's name, or ServerName if all nodes share a certificate.
-// A client has no ID, and is known by its certificate alone.
+// verifyPeerName checks that the peer's certificate has the node's name, or ServerName if all nodes share a
+// certificate. A client has no ID, and is known by its certificate alone.
 func (c *conn) verifyPeerName(cfg *tls.Config, id datadir.NodeID) error {
 	t, ok := c.Conn.(*tls.Conn)
 	if !ok {

@@ -69,7 +69,8 @@ func TestPeersCertificates(t *testing.T) {
 				if (counted > 0) == c.ok {
 					t.Errorf("%s, %s: counted %d", name, way, counted)
 				}
-				if why := a.RecentRefusal(); !c.ok && (!errors.Is(err, ErrCertificate) || !errors.Is(why, ErrCertificate)) {
+				why := a.RecentRefusal()
+				if !c.ok && (!errors.Is(err, ErrCertificate) || !errors.Is(why, ErrCertificate)) {
 					t.Errorf("%s, %s: %v, trouble %v", name, way, err, why)
 				}
 				if name == "plain" && err != nil && !strings.Contains(err.Error(), "TLS, which") {
@@ -97,7 +98,9 @@ func TestBadCertificateSlowsDown(t *testing.T) {
 		var has atomic.Pointer[tls.Config]
 		has.Store(tlsConfigFor(t, ca, ca, "lapsed", -time.Minute))
 		lapsed := listen(t, n, "lapsed", func(c *Config) {
-			c.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return has.Load(), nil }}
+			c.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+				return has.Load(), nil
+			}}
 		})
 		dials := func(d time.Duration, a, b *testEndpoint) (ok int) {
 			for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {

@@ -37,8 +37,10 @@ func TestCheckerFindsViolations(t *testing.T) {
 				}
 				for _, w := range h.Ops { // an older put of the key, followed by a newer one, before the read
 					for _, x := range h.Ops {
-						if w.In.Say == "Put" && x.In.Say == "Put" && !w.Out.Unknown && !x.Out.Unknown && w.In.Then[0].Key == o.In.Read[0] &&
-							x.In.Then[0].Key == o.In.Read[0] && w.Return < x.Call && x.Return < o.Call && w.Return > 0 && x.Return > 0 {
+						if w.In.Say == "Put" && x.In.Say == "Put" && !w.Out.Unknown && !x.Out.Unknown &&
+							w.In.Then[0].Key == o.In.Read[0] &&
+							x.In.Then[0].Key == o.In.Read[0] && w.Return < x.Call && x.Return < o.Call &&
+							w.Return > 0 && x.Return > 0 {
 							n--
 							if n < 0 {
 								h.Ops[i].Out.Seen = []cell{{Val: w.In.Then[0].Val, Mod: w.Out.Rev, Count: 1}}
@@ -123,8 +125,12 @@ func TestCheckerFindsViolations(t *testing.T) {
 						n--
 						if n < 0 {
 							w := o.In.Then[0]
-							h.Ops = append(h.Ops, operation{Call: e.Return + 1, Return: e.Return + 1, In: request{Kind: txn, Read: []int{w.Key}},
-								Out: answer{Seen: []cell{{Val: w.Val, Mod: o.Out.Rev, Count: 1, Lease: w.Lease}}}})
+							h.Ops = append(h.Ops, operation{
+								Call:   e.Return + 1,
+								Return: e.Return + 1,
+								In:     request{Kind: txn, Read: []int{w.Key}},
+								Out:    answer{Seen: []cell{{Val: w.Val, Mod: o.Out.Rev, Count: 1, Lease: w.Lease}}},
+							})
 							return true
 						}
 					}

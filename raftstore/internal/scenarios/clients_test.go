@@ -145,16 +145,18 @@ func (c *client) runRandomOperation(ctx context.Context, s store) error {
 		return c.put(ctx, s)
 	case k < 45:
 		key := c.key()
-		return c.recordOperation(c.id, s, request{Kind: txn, Say: "Delete", Then: []write{{Key: key}}}, func(*request) (answer, error) {
-			rev, err := s.Delete(ctx, keyName(key))
-			return answer{Rev: rev}, err
-		})
+		return c.recordOperation(c.id, s, request{Kind: txn, Say: "Delete", Then: []write{{Key: key}}},
+			func(*request) (answer, error) {
+				rev, err := s.Delete(ctx, keyName(key))
+				return answer{Rev: rev}, err
+			})
 	case k < 48:
 		a, b := c.twoKeys()
-		return c.recordOperation(c.id, s, request{Kind: txn, Say: "DeleteRange", Then: deletes(a, b)}, func(*request) (answer, error) {
-			n, rev, err := s.DeleteRange(ctx, raftstore.Range{From: keyName(a), To: keyName(b + 1)})
-			return answer{Rev: rev, Gone: n, HasGone: true}, err
-		})
+		return c.recordOperation(c.id, s, request{Kind: txn, Say: "DeleteRange", Then: deletes(a, b)},
+			func(*request) (answer, error) {
+				n, rev, err := s.DeleteRange(ctx, raftstore.Range{From: keyName(a), To: keyName(b + 1)})
+				return answer{Rev: rev, Gone: n, HasGone: true}, err
+			})
 	case k < 56:
 		return c.cas(ctx, s)
 	case k < 64:
@@ -176,7 +178,8 @@ func (c *client) runRandomOperation(ctx context.Context, s store) error {
 			rev = max(rev, o.Revision())
 		}
 		if err := s.WaitRevision(ctx, rev); err == nil && s.Revision() < rev {
-			c.reportViolation("%s is at revision %d after it was waited for to be at %d", s.Stats().Name, s.Revision(), rev)
+			c.reportViolation("%s is at revision %d after it was waited for to be at %d",
+				s.Stats().Name, s.Revision(), rev)
 		}
 		return nil
 	}
@@ -238,7 +241,8 @@ func (c *client) put(ctx context.Context, s store) error {
 	return c.recordOperation(c.id, s, request{Kind: txn, Say: "Put", Then: []write{w}}, func(*request) (answer, error) {
 		rev, err := s.Put(ctx, keyName(w.Key), []byte(strconv.Itoa(w.Val)))
 		if err == nil && s.Revision() < rev { // read-your-writes on the same node
-			c.reportViolation("Put through %s was told revision %d; its copy is at %d", s.Stats().Name, rev, s.Revision())
+			c.reportViolation("Put through %s was told revision %d; its copy is at %d",
+				s.Stats().Name, rev, s.Revision())
 		}
 		return answer{Rev: rev}, err
 	})
@@ -254,7 +258,11 @@ func (c *client) cas(ctx context.Context, s store) error {
 	in := request{Kind: txn, Say: "Put if", If: []cond{{Key: w.Key, Want: have.Val}}, Then: []write{w}}
 	opt := raftstore.IfRevision(have.Mod)
 	if have.Val != 0 && c.rng.Intn(2) == 0 {
-		opt = raftstore.If(raftstore.Cond{Key: keyName(w.Key), Field: raftstore.Value, Bytes: []byte(strconv.Itoa(have.Val))})
+		opt = raftstore.If(raftstore.Cond{
+			Key:   keyName(w.Key),
+			Field: raftstore.Value,
+			Bytes: []byte(strconv.Itoa(have.Val)),
+		})
 	}
 	time.Sleep(time.Duration(c.rng.Intn(20)) * time.Millisecond) // let other clients interleave
 	return c.recordOperation(c.id, s, in, func(*request) (answer, error) {
@@ -270,7 +278,13 @@ func (c *client) txn(ctx context.Context, s store) error {
 	if err != nil {
 		return err
 	}
-	in := request{Kind: txn, Say: "Txn", If: []cond{{Key: a, Want: have.Val}}, Read: []int{a, b}, Then: []write{{Key: a, Val: c.value()}, {Key: b, Val: c.value()}}}
+	in := request{
+		Kind: txn,
+		Say:  "Txn",
+		If:   []cond{{Key: a, Want: have.Val}},
+		Read: []int{a, b},
+		Then: []write{{Key: a, Val: c.value()}, {Key: b, Val: c.value()}},
+	}
 	if c.rng.Intn(3) == 0 {
 		in.Then[1].Val = 0
 	}
@@ -308,7 +322,11 @@ func (c *client) update(ctx context.Context, s store) error {
 	a, b := c.twoKeys()
 	w := write{Key: b, Val: c.value()}
 	ranged := c.rng.Intn(3) == 0
-	return c.recordOperation(c.id, s, request{Kind: txn, Say: "Update", Then: []write{w}}, func(in *request) (answer, error) {
+	return c.recordOperation(c.id, s, request{
+		Kind: txn,
+		Say:  "Update",
+		Then: []write{w},
+	}, func(in *request) (answer, error) {
 		var saw []cell
 		rev, err := s.Update(ctx, func(tx *raftstore.Tx) error {
 			in.If, in.Read, saw = nil, nil, nil
@@ -349,7 +367,9 @@ func (c *client) list(ctx context.Context, s store) error {
 	})
 }
 
-func (r *run) readAllKeys(ctx context.Context, s store, rg raftstore.Range, opts ...raftstore.ReadOption) (st [keys + 1]cell, err error) {
+func (r *run) readAllKeys(
+	ctx context.Context, s store, rg raftstore.Range, opts ...raftstore.ReadOption,
+) (st [keys + 1]cell, err error) {
 	for kv, err := range s.Range(ctx, rg, opts...) {
 		if err != nil {
 			return st, err
@@ -381,8 +401,17 @@ func (c *client) useLease(ctx context.Context, s store) error {
 			return c.get(ctx, s)
 		}
 		// From now on the lease may expire at any time, or never.
-		expires := operation{Client: 90 + c.no, Call: c.clock.Add(1), In: request{Kind: expire, Lease: c.no}, Out: answer{Unknown: true}}
-		err := c.recordOperation(c.id, s, request{Kind: grant, Say: "Grant", Lease: c.no}, func(*request) (answer, error) {
+		expires := operation{
+			Client: 90 + c.no,
+			Call:   c.clock.Add(1),
+			In:     request{Kind: expire, Lease: c.no},
+			Out:    answer{Unknown: true},
+		}
+		err := c.recordOperation(c.id, s, request{
+			Kind:  grant,
+			Say:   "Grant",
+			Lease: c.no,
+		}, func(*request) (answer, error) {
 			l, err := s.Grant(ctx, time.Second)
 			if err == nil {
 				c.lease, c.holds = l, 0
@@ -402,16 +431,22 @@ func (c *client) useLease(ctx context.Context, s store) error {
 	switch k := c.rng.Intn(10); {
 	case c.holds == 0 || k == 0:
 		w := write{Key: c.key(), Val: c.value(), Lease: c.no}
-		return c.recordOperation(c.id, s, request{Kind: txn, Say: "Put on lease", Then: []write{w}}, func(*request) (answer, error) {
-			rev, err := s.Put(ctx, keyName(w.Key), []byte(strconv.Itoa(w.Val)), raftstore.OnLease(c.lease.ID()))
-			if err == nil {
-				c.holds = w.Key
-			}
-			return answer{Rev: rev}, err
-		})
+		return c.recordOperation(c.id, s, request{Kind: txn, Say: "Put on lease", Then: []write{w}},
+			func(*request) (answer, error) {
+				rev, err := s.Put(ctx, keyName(w.Key), []byte(strconv.Itoa(w.Val)), raftstore.OnLease(c.lease.ID()))
+				if err == nil {
+					c.holds = w.Key
+				}
+				return answer{Rev: rev}, err
+			})
 	case k < 9: // fenced: as long as the key is on the lease
 		w := write{Key: c.key(), Val: c.value()}
-		in := request{Kind: txn, Say: "Put fenced", If: []cond{{Key: c.holds, Lease: true, Want: c.no}}, Then: []write{w}}
+		in := request{
+			Kind: txn,
+			Say:  "Put fenced",
+			If:   []cond{{Key: c.holds, Lease: true, Want: c.no}},
+			Then: []write{w},
+		}
 		return c.recordOperation(c.id, s, in, func(*request) (answer, error) {
 			fence := raftstore.Cond{Key: keyName(c.holds), Field: raftstore.OfLease, Number: uint64(c.lease.ID())}
 			rev, err := s.Put(ctx, keyName(w.Key), []byte(strconv.Itoa(w.Val)), raftstore.If(fence))
@@ -427,7 +462,11 @@ func (c *client) useLease(ctx context.Context, s store) error {
 	default:
 		l := c.lease
 		c.lease = nil
-		return c.recordOperation(c.id, s, request{Kind: end, Say: "Revoke", Lease: c.no}, func(*request) (answer, error) {
+		return c.recordOperation(c.id, s, request{
+			Kind:  end,
+			Say:   "Revoke",
+			Lease: c.no,
+		}, func(*request) (answer, error) {
 			return answer{Unknown: true}, l.Revoke(ctx) // also succeeds if the lease had expired
 		})
 	}
@@ -537,8 +576,8 @@ func (r *run) event(ev clusterparts.Event[raftstore.KV]) watchEvent {
 	return e
 }
 
-// followHistory reads the full history of all keys, on one node after another. If compaction overtakes it, it restarts at
-// the oldest revision.
+// followHistory reads the full history of all keys, on one node after another. If compaction overtakes it, it restarts
+// at the oldest revision.
 func (r *run) followHistory(rng *rand.Rand) {
 	w := watchLog{Kind: "History"}
 	next := raftstore.Revision(1)
@@ -602,7 +641,8 @@ func (r *run) reader(name string) {
 		s := r.storeNamed(name)
 		l := localReads{Node: name}
 		for s != nil && s.Err() == nil && r.stop.Err() == nil && r.storeNamed(name) == s {
-			if st, err := r.readAllKeys(r.stop, s, all, raftstore.Local()); err == nil && (len(l.Reads) == 0 || l.Reads[len(l.Reads)-1] != st) {
+			st, err := r.readAllKeys(r.stop, s, all, raftstore.Local())
+			if err == nil && (len(l.Reads) == 0 || l.Reads[len(l.Reads)-1] != st) {
 				l.Reads = append(l.Reads, st)
 			}
 			time.Sleep(37 * time.Millisecond)

@@ -170,9 +170,10 @@ func (im *image) damage(rng *rand.Rand) damage {
 	return d
 }
 
-// TestDiskCorruption damages one file of a node: a bit, a run of bytes, a stale block, or a truncated, missing or swapped
-// file. The node must refuse to start and report the position, or serve exactly its acknowledged writes. The one exception
-// is a lost write at the very end of the log together with its mark, which looks like a crash and yields an earlier state.
+// TestDiskCorruption damages one file of a node: a bit, a run of bytes, a stale block, or a truncated, missing or
+// swapped file. The node must refuse to start and report the position, or serve exactly its acknowledged writes. The
+// one exception is a lost write at the very end of the log together with its mark, which looks like a crash and yields
+// an earlier state.
 func TestDiskCorruption(t *testing.T) {
 	n := scale.N(scale.ForRace(200, 100)) // a unit costs 10 ms
 	if testing.Short() {
@@ -210,7 +211,8 @@ func TestDiskCorruption(t *testing.T) {
 					var ce *wal.CorruptError
 					if errors.As(err, &ce) {
 						named++
-						if !strings.Contains(dm.what, "swapped") && dm.what != "removed" && (ce.File != dm.name || ce.Offset >= dm.to) {
+						if !strings.Contains(dm.what, "swapped") && dm.what != "removed" &&
+							(ce.File != dm.name || ce.Offset >= dm.to) {
 							t.Errorf("%s: it is said to be in %s at %d", where, ce.File, ce.Offset)
 						}
 					}
@@ -230,7 +232,8 @@ func TestDiskCorruption(t *testing.T) {
 			})
 		}
 	}
-	t.Logf("%d refused, of them %d with the place; %d whole, %d as of some time before; %v", refused, named, whole, shorter, kinds)
+	t.Logf("%d refused, of them %d with the place; %d whole, %d as of some time before; %v",
+		refused, named, whole, shorter, kinds)
 	if !testing.Short() && (refused < n || named < n/2) {
 		t.Errorf("only %d of %d were refused, %d with the place", refused, 2*n, named)
 	}

@@ -197,8 +197,8 @@ func (h *history) checkCopies() error {
 	return nil
 }
 
-// checkWrites verifies that an acknowledged write was applied once at its revision, a refused one never, and one of unknown
-// outcome at most once.
+// checkWrites verifies that an acknowledged write was applied once at its revision, a refused one never, and one of
+// unknown outcome at most once.
 func (h *history) checkWrites() error {
 	oldest, newest := h.revisionRange()
 	at := map[int][]uint64{} // revisions at which a value was put
@@ -319,7 +319,8 @@ func (h *history) checkWatch(w watchLog) error {
 		default:
 			if e.Prev != nil {
 				if was, ok := h.stateAt(e.Rev - 1); ok && *e.Prev != was[e.Key] {
-					return fmt.Errorf("event %d: before %+v key %d was %+v, not %+v", i, e.Cell, e.Key, was[e.Key], *e.Prev)
+					return fmt.Errorf("event %d: before %+v key %d was %+v, not %+v",
+						i, e.Cell, e.Key, was[e.Key], *e.Prev)
 				}
 				e.Prev = nil
 			}
@@ -344,7 +345,8 @@ func (h *history) checkLocal() error {
 				}
 				rev++
 				if rev > newest {
-					return fmt.Errorf("local read %d on %s, %v, is no state after that of the read before it", i, l.Node, r)
+					return fmt.Errorf("local read %d on %s, %v, is no state after that of the read before it",
+						i, l.Node, r)
 				}
 			}
 		}

@@ -86,8 +86,8 @@ func (w work) runSeeds(t *testing.T) {
 // maxFailures is the number of failing seeds after which the rest are skipped.
 const maxFailures = 3
 
-// runInProcess runs w in a child process and returns its verdicts, also passing each to heard. A seed that crashes the child
-// fails with the child's output.
+// runInProcess runs w in a child process and returns its verdicts, also passing each to heard. A seed that crashes the
+// child fails with the child's output.
 func (w work) runInProcess(ctx context.Context, t *testing.T, heard func(verdict)) (all []verdict) {
 	spec, err := json.Marshal(w)
 	if err != nil {
@@ -134,7 +134,12 @@ func (w work) runInProcess(ctx context.Context, t *testing.T, heard func(verdict
 		path := filepath.Join(os.TempDir(), fmt.Sprintf("raftstore-history-%d.txt", last))
 		text := strings.Join(rest, "\n") + "\n" + noise.String()
 		_ = os.WriteFile(path, []byte(text), 0o644)
-		v := verdict{Seed: last, Counts: true, Wrong: []string{fmt.Sprintf("the process ended (%v): %.600s", err, strings.TrimSpace(text))}, Path: path}
+		v := verdict{
+			Seed:   last,
+			Counts: true,
+			Wrong:  []string{fmt.Sprintf("the process ended (%v): %.600s", err, strings.TrimSpace(text))},
+			Path:   path,
+		}
 		all = append(all, v)
 		heard(v)
 		if w.Again == 0 && last+w.Step < w.End {
@@ -230,13 +235,15 @@ func report(t *testing.T, all []verdict, n int) {
 		if wrong == 1 {
 			more := work{First: v.Seed, Again: maxReruns}.runInProcess(t.Context(), t, func(verdict) {})
 			if k := len(more); k > 0 && len(more[k-1].Wrong) > 0 {
-				t.Logf("seed %d failed again, when it ran for the %d. time: %s; saved as %s", v.Seed, k, strings.Join(more[k-1].Wrong, "; "), more[k-1].Path)
+				t.Logf("seed %d failed again, when it ran for the %d. time: %s; saved as %s",
+					v.Seed, k, strings.Join(more[k-1].Wrong, "; "), more[k-1].Path)
 			} else {
 				t.Logf("seed %d did not fail when it ran %d more times", v.Seed, k)
 			}
 		}
 	}
-	t.Logf("%d seeds, %d operations done, %d of unknown outcome; %s; %s", len(all), done, lost, formatCounts(faults), formatCounts(extra))
+	t.Logf("%d seeds, %d operations done, %d of unknown outcome; %s; %s",
+		len(all), done, lost, formatCounts(faults), formatCounts(extra))
 	if wrong >= maxFailures {
 		return // the rest did not run
 	}
@@ -244,7 +251,8 @@ func report(t *testing.T, all []verdict, n int) {
 		t.Errorf("%d of %d seeds ran", len(all), n)
 	}
 	if inconclusive > max(n/20, 2) { // a small sample may have two by chance
-		t.Errorf("%d of %d seeds do not count: less than half of what they tried was done, or nothing was broken", inconclusive, n)
+		t.Errorf("%d of %d seeds do not count: less than half of what they tried was done, or nothing was broken",
+			inconclusive, n)
 	}
 	if n < 100 {
 		return
@@ -254,9 +262,12 @@ func report(t *testing.T, all []verdict, n int) {
 			t.Errorf("%q was met %d times only", s.name, faults[s.name])
 		}
 	}
-	for _, k := range []string{"snapshots installed", "leases lost", "locks", "fenced writes", "fenced writes refused", "writes under a lock",
-		"learners promoted", "removed", "wiped nodes vote again", "compactions", "two leaders", "writes while there were two leaders", "resets", "transfers",
-		"moves of outsiders", "nodes that a disk stopped"} {
+	for _, k := range []string{
+		"snapshots installed", "leases lost", "locks", "fenced writes", "fenced writes refused", "writes under a lock",
+		"learners promoted", "removed", "wiped nodes vote again", "compactions", "two leaders",
+		"writes while there were two leaders", "resets", "transfers",
+		"moves of outsiders", "nodes that a disk stopped",
+	} {
 		if extra[k] < n/50 {
 			t.Errorf("%q was met %d times only", k, extra[k])
 		}

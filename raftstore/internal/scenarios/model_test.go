@@ -9,8 +9,8 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// The model has a few keys and leases. Every client request is a transaction, a grant or the end of a lease, so one model
-// covers all.
+// The model has a few keys and leases. Every client request is a transaction, a grant or the end of a lease, so one
+// model covers all.
 
 const (
 	keys   = 5
@@ -57,8 +57,8 @@ type request struct {
 	Lease int     `json:",omitempty"` // grant, end, expire
 }
 
-// answer is the response to a request. Unknown means there was none: the operation may have been applied once, at any time
-// after its call, or never.
+// answer is the response to a request. Unknown means there was none: the operation may have been applied once, at any
+// time after its call, or never.
 type answer struct {
 	Unknown bool   `json:",omitempty"`
 	No      bool   `json:",omitempty"` // a condition did not hold
@@ -198,13 +198,20 @@ func linearizable(ops []operation, patience time.Duration) (porcupine.CheckResul
 		if o.Return == 0 {
 			o.Return = 1 << 60
 		}
-		h = append(h, porcupine.Operation{ClientId: o.Client, Input: o.In, Output: o.Out, Call: o.Call, Return: o.Return})
+		h = append(h, porcupine.Operation{
+			ClientId: o.Client,
+			Input:    o.In,
+			Output:   o.Out,
+			Call:     o.Call,
+			Return:   o.Return,
+		})
 	}
 	return porcupine.CheckOperationsVerbose(model, h, patience)
 }
 
-// narrowUnknowns prunes porcupine's search. Each value has one writer, so a write of unknown outcome gets the revision at
-// which its value was read. A lease cannot expire before the last operation that found it alive. Both kinds stay open-ended.
+// narrowUnknowns prunes porcupine's search. Each value has one writer, so a write of unknown outcome gets the revision
+// at which its value was read. A lease cannot expire before the last operation that found it alive. Both kinds stay
+// open-ended.
 func narrowUnknowns(ops []operation) []operation {
 	mods := map[int]uint64{}
 	alive := map[int]int64{}

@@ -76,9 +76,9 @@ func (n *nemesis) leader() string {
 	return n.voters()[0]
 }
 
-// slowReturn creates two simultaneous leaders by delaying all replies to the old one. It then writes through the new leader
-// and reads through the old. The old leader either transfers leadership or is cut off. A cut alone produces the overlap in
-// only one of twenty tries, too rarely to catch a read that skips its leadership check.
+// slowReturn creates two simultaneous leaders by delaying all replies to the old one. It then writes through the new
+// leader and reads through the old. The old leader either transfers leadership or is cut off. A cut alone produces the
+// overlap in only one of twenty tries, too rarely to catch a read that skips its leadership check.
 func (n *nemesis) slowReturn(string) {
 	for range 3 {
 		if n.twoLeaders(n.rng.Intn(2) == 0) {
@@ -97,8 +97,8 @@ func (n *nemesis) twoLeaders(cut bool) bool {
 	name, first := old.Stats().Name, old.Stats().Term
 	others := n.others(name)
 	n.rng.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
-	// Raft has at most two messages in flight per node. Fast replies let the leader keep its leadership; the others arrive
-	// late.
+	// Raft has at most two messages in flight per node. Fast replies let the leader keep its leadership; the others
+	// arrive late.
 	for i, o := range others {
 		late := 45 * time.Millisecond
 		if cut && i >= len(others)/2 {
@@ -224,7 +224,8 @@ func (n *nemesis) changeMembership(victim string) {
 	for range more {
 		n.extra = append(n.extra, n.c.Add(func(cfg *raftstore.Config) { cfg.Learner = more == 1 }))
 	}
-	for end := time.Now().Add(time.Duration(2+5*(more-1)) * time.Second); time.Now().Before(end); n.sleepBetween(50, 200) {
+	for end := time.Now().Add(time.Duration(2+5*(more-1)) * time.Second); time.Now().Before(end); n.sleepBetween(50,
+		200) {
 		if s := n.c.Node(n.leader()); s != nil && s.Stats().Voters > before {
 			break
 		}

@@ -17,7 +17,9 @@ type store interface {
 	table.Store
 	DeleteRange(context.Context, raftstore.Range, ...raftstore.WriteOption) (int, raftstore.Revision, error)
 	Txn(context.Context, raftstore.Txn) (raftstore.TxnResult, error)
-	History(context.Context, raftstore.Range, raftstore.Revision, ...raftstore.WatchOption) iter.Seq2[raftstore.Batch, error]
+	History(
+		context.Context, raftstore.Range, raftstore.Revision, ...raftstore.WatchOption,
+	) iter.Seq2[raftstore.Batch, error]
 	Compact(context.Context, raftstore.Revision) error
 	Grant(context.Context, time.Duration) (*raftstore.Lease, error)
 	Lock(context.Context, string, ...raftstore.HoldOption) (*raftstore.Held, error)
@@ -62,7 +64,8 @@ func (r *run) openOutsiders(t *testing.T) (closeAll func()) {
 }
 
 func (r *run) partitionNodes(first, second []string) {
-	r.c.Partition(append([]string{roamingOutsider, strandedOutsider}, first...), append([]string{roamingOutsider}, second...))
+	r.c.Partition(append([]string{roamingOutsider, strandedOutsider}, first...),
+		append([]string{roamingOutsider}, second...))
 }
 
 // storeNamed returns nil for a node that is down.

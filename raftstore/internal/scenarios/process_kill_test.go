@@ -39,7 +39,9 @@ func startProcessCluster(t *testing.T) *processCluster {
 	dir, addrs := t.TempDir(), freeAddresses(t, 3)
 	for i, a := range addrs {
 		name := fmt.Sprint("n", i)
-		c.nodes = append(c.nodes, &nodeProcess{cfg: nodeConfig{Name: name, Dir: filepath.Join(dir, name), Listen: a, Join: addrs}})
+		c.nodes = append(c.nodes, &nodeProcess{
+			cfg: nodeConfig{Name: name, Dir: filepath.Join(dir, name), Listen: a, Join: addrs},
+		})
 	}
 	for _, n := range c.nodes {
 		if err := n.start(); err != nil {
@@ -78,7 +80,12 @@ func (c *processCluster) write(ctx context.Context, id int) {
 			continue
 		}
 		c.acked.Add(1)
-		if r := n.send(command{Op: "put", Key: fmt.Sprint("register/", id), Value: i, For: 5 * time.Second}); r.Outcome == "" {
+		if r := n.send(command{
+			Op:    "put",
+			Key:   fmt.Sprint("register/", id),
+			Value: i,
+			For:   5 * time.Second,
+		}); r.Outcome == "" {
 			c.mu.Lock()
 			c.least[id] = max(c.least[id], i)
 			c.mu.Unlock()
@@ -234,7 +241,8 @@ func (c *processCluster) checkHashesEqual() {
 			first = r
 		}
 		if r.Outcome != "" || r.Hash != first.Hash {
-			c.t.Errorf("%s has another state at revision %d than %s: %s %s", n.cfg.Name, first.Value, c.nodes[0].cfg.Name, r.Outcome, r.Text)
+			c.t.Errorf("%s has another state at revision %d than %s: %s %s",
+				n.cfg.Name, first.Value, c.nodes[0].cfg.Name, r.Outcome, r.Text)
 		}
 	}
 }

@@ -18,8 +18,8 @@ import (
 // lockTTL is the minimum TTL: six heartbeat timeouts.
 const lockTTL = 1200 * time.Millisecond
 
-// runLockCommand runs "lock", which returns a token, or an operation on the lock whose token is c.Value: "fenced" writes the
-// token, "lost" waits for the loss, and "release" releases it.
+// runLockCommand runs "lock", which returns a token, or an operation on the lock whose token is c.Value: "fenced"
+// writes the token, "lost" waits for the loss, and "release" releases it.
 func runLockCommand(ctx context.Context, s *raftstore.Store, c command, held *sync.Map) (int, error) {
 	if c.Op == "lock" {
 		h, err := s.Lock(ctx, c.Key, raftstore.HoldTTL(lockTTL))
@@ -53,8 +53,8 @@ func runLockCommand(ctx context.Context, s *raftstore.Store, c command, held *sy
 	return 0, errors.New("unknown command")
 }
 
-// TestStoppedHolder suspends a lock holder for longer than the TTL and makes it write as soon as it resumes, while it may
-// still believe that it holds the lock. The fence must reject the write, and the process must learn of the loss.
+// TestStoppedHolder suspends a lock holder for longer than the TTL and makes it write as soon as it resumes, while it
+// may still believe that it holds the lock. The fence must reject the write, and the process must learn of the loss.
 func TestStoppedHolder(t *testing.T) {
 	t.Parallel()
 	c := startProcessCluster(t)

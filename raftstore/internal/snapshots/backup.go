@@ -109,9 +109,9 @@ func (b *backupWriter) writeTrailer() error {
 	return err
 }
 
-// readBackup reads a backup and passes its payload to state, which must read it to the end. Each block is verified before
-// state sees any of it. Truncation is detected only at the end, so the payload must not be used until readBackup returns
-// nil. Errors: a *wal.CorruptError, wal.ErrVersion, and those of r and state.
+// readBackup reads a backup and passes its payload to state, which must read it to the end. Each block is verified
+// before state sees any of it. Truncation is detected only at the end, so the payload must not be used until readBackup
+// returns nil. Errors: a *wal.CorruptError, wal.ErrVersion, and those of r and state.
 func readBackup(r io.Reader, state func(io.Reader) error) (BackupMeta, error) {
 	b := &backupReader{r: r}
 	m, err := b.readHeader()
@@ -172,7 +172,8 @@ func (b *backupReader) readHeader() (m BackupMeta, err error) {
 		return m, b.corruptError("it is not a backup")
 	}
 	if v := le.Uint16(fixed[8:]); v != backupMajor {
-		return m, fmt.Errorf("%w: a backup of version %d.%d, this program reads %d.x", wal.ErrVersion, v, le.Uint16(fixed[10:]), backupMajor)
+		return m, fmt.Errorf("%w: a backup of version %d.%d, this program reads %d.x",
+			wal.ErrVersion, v, le.Uint16(fixed[10:]), backupMajor)
 	}
 	n := le.Uint32(fixed[12:])
 	if n > backupMaxHeader {

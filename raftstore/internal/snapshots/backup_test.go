@@ -15,7 +15,14 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
-var testBackupMeta = BackupMeta{Cluster: "c", ClusterID: [16]byte{1, 15: 2}, Node: "n0", Revision: 7, Keys: 3, Time: 1e18}
+var testBackupMeta = BackupMeta{
+	Cluster:   "c",
+	ClusterID: [16]byte{1, 15: 2},
+	Node:      "n0",
+	Revision:  7,
+	Keys:      3,
+	Time:      1e18,
+}
 
 func encodeBackup(t testing.TB, data []byte) []byte {
 	t.Helper()
@@ -107,7 +114,9 @@ func TestBackupIOErrors(t *testing.T) {
 	}
 	// Trailing data after the state is corruption.
 	var rot *wal.CorruptError
-	if _, err := readBackup(bytes.NewReader(encodeBackup(t, []byte("x"))), func(io.Reader) error { return nil }); !errors.As(err, &rot) {
+	if _, err := readBackup(bytes.NewReader(encodeBackup(t, []byte("x"))), func(io.Reader) error {
+		return nil
+	}); !errors.As(err, &rot) {
 		t.Error(err)
 	}
 }
@@ -133,7 +142,8 @@ func TestBackupGolden(t *testing.T) {
 	}
 	next := slices.Clone(want)
 	next[8]++
-	if _, _, err := decodeBackup(next); !errors.Is(err, wal.ErrVersion) || !strings.Contains(err.Error(), "version 2.0") {
+	if _, _, err := decodeBackup(next); !errors.Is(err, wal.ErrVersion) ||
+		!strings.Contains(err.Error(), "version 2.0") {
 		t.Errorf("the next version: %v", err)
 	}
 }

@@ -10,10 +10,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A snapshot is one file: a header with Raft's metadata, blocks, and a trailer, each with a checksum. A block's checksum
-// covers that of the previous block, which detects missing and reordered blocks. The file gets its final name only once it
-// is durable, so an unreadable snapshot means corruption, never a crash. Reading takes one pass and verifies each block
-// before returning any of it.
+// A snapshot is one file: a header with Raft's metadata, blocks, and a trailer, each with a checksum. A block's
+// checksum covers that of the previous block, which detects missing and reordered blocks. The file gets its final name
+// only once it is durable, so an unreadable snapshot means corruption, never a crash. Reading takes one pass and
+// verifies each block before returning any of it.
 const (
 	magic           = "cpsnap\r\n"
 	endMagic        = "cpsnapok"
@@ -52,9 +52,9 @@ func parseSnapshotName(name string) (id snapshotID, ok bool) {
 	return id, id.String() == base
 }
 
-// encodeSnapshotHeader encodes: magic, uint16 major, uint16 minor, uint32 length of the header, uint64 index, term, index of the
-// configuration, uint32 Raft's version, uint32 number of servers; for each its suffrage (a byte), ID and address
-// (uint16 length, bytes); uint32 checksum.
+// encodeSnapshotHeader encodes: magic, uint16 major, uint16 minor, uint32 length of the header, uint64 index, term,
+// index of the configuration, uint32 Raft's version, uint32 number of servers; for each its suffrage (a byte), ID and
+// address (uint16 length, bytes); uint32 checksum.
 func encodeSnapshotHeader(m *raft.SnapshotMeta) ([]byte, error) {
 	b := make([]byte, fixedHeaderSize)
 	copy(b, magic)

@@ -54,7 +54,8 @@ func (s *Store) openReader(id string) (_ *snapshotReader, err error) {
 	}
 	if len(head) >= fixedHeaderSize {
 		if v := le.Uint16(head[8:]); string(head[:8]) == magic && v != major {
-			return nil, fmt.Errorf("%w: snapshot %s has version %d.%d, this program reads %d.x", wal.ErrVersion, name, v,
+			return nil, fmt.Errorf("%w: snapshot %s has version %d.%d, this program reads %d.x",
+				wal.ErrVersion, name, v,
 				le.Uint16(head[10:]), major)
 		}
 		if n := int64(le.Uint32(head[12:])); n > int64(len(head)) && n <= min(size, maxHeaderSize) {

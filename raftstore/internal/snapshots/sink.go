@@ -82,8 +82,8 @@ func (k *sink) recordWriteError(err error) error {
 	return k.err
 }
 
-// Close makes the snapshot durable and renames it. After an error the snapshot may or may not exist. Both are safe, because
-// the log is truncated only after success.
+// Close makes the snapshot durable and renames it. After an error the snapshot may or may not exist. Both are safe,
+// because the log is truncated only after success.
 func (k *sink) Close() error {
 	if k.err != nil || k.done {
 		return k.err
@@ -99,8 +99,8 @@ func (k *sink) Close() error {
 	return nil
 }
 
-// commitFile writes the trailer, syncs the file and renames it. The trailer is: uint32 0 in place of a block length, uint32
-// the last block's checksum, uint64 bytes of all blocks, magic, uint32 zero, uint32 checksum of the trailer.
+// commitFile writes the trailer, syncs the file and renames it. The trailer is: uint32 0 in place of a block length,
+// uint32 the last block's checksum, uint64 bytes of all blocks, magic, uint32 zero, uint32 checksum of the trailer.
 func (k *sink) commitFile() error {
 	if err := k.flushBlock(); err != nil {
 		return err

@@ -16,8 +16,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
-// Store implements raft.SnapshotStore on a directory. It is safe for concurrent use. After finding a corrupt snapshot it
-// opens only newer ones: Raft would otherwise fall back to an older snapshot, although the log after it is gone.
+// Store implements raft.SnapshotStore on a directory. It is safe for concurrent use. After finding a corrupt snapshot
+// it opens only newer ones: Raft would otherwise fall back to an older snapshot, although the log after it is gone.
 type Store struct {
 	fs     wal.FS
 	dir    string
@@ -31,8 +31,8 @@ type Store struct {
 	readers       map[string]int // open readers per snapshot; a file in use is not removed
 }
 
-// Open creates dir if necessary and removes partial files left by a crash. It returns a *wal.CorruptError for an unreadable
-// snapshot. The caller must have locked the directory.
+// Open creates dir if necessary and removes partial files left by a crash. It returns a *wal.CorruptError for an
+// unreadable snapshot. The caller must have locked the directory.
 func Open(fs wal.FS, dir string, logger *slog.Logger) (*Store, error) {
 	s := &Store{fs: fs, dir: dir, logger: logger, readers: map[string]int{}}
 	if err := s.scanDirectory(); err != nil {
@@ -142,8 +142,8 @@ func (s *Store) List() ([]*raft.SnapshotMeta, error) {
 	return metas, nil
 }
 
-// Open opens a snapshot, unless it or a newer one is known to be corrupt: falling back would lose acknowledged writes. The
-// reader returns a *wal.CorruptError rather than damaged data.
+// Open opens a snapshot, unless it or a newer one is known to be corrupt: falling back would lose acknowledged writes.
+// The reader returns a *wal.CorruptError rather than damaged data.
 func (s *Store) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	want, _ := parseSnapshotName(id + suffix)
 	s.mu.Lock()
@@ -178,7 +178,8 @@ func (s *Store) releaseReader(id string) {
 	s.removeOldSnapshots()
 }
 
-// removeOldSnapshots removes all but the newest retainCount snapshots. A failure only costs space, and is retried later.
+// removeOldSnapshots removes all but the newest retainCount snapshots. A failure only costs space, and is retried
+// later.
 func (s *Store) removeOldSnapshots() {
 	ids, err := s.listSnapshotIDs()
 	for _, id := range ids[min(len(ids), retainCount):] {

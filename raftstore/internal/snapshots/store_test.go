@@ -99,7 +99,15 @@ func TestRoundTrip(t *testing.T) {
 		if !reflect.DeepEqual(m, list[0]) {
 			t.Errorf("List says %+v, Open %+v", list[0], m)
 		}
-		want0 := raft.SnapshotMeta{Version: 1, ID: m.ID, Index: 10, Term: 2, Configuration: servers, ConfigurationIndex: 9, Size: int64(size)}
+		want0 := raft.SnapshotMeta{
+			Version:            1,
+			ID:                 m.ID,
+			Index:              10,
+			Term:               2,
+			Configuration:      servers,
+			ConfigurationIndex: 9,
+			Size:               int64(size),
+		}
 		if !reflect.DeepEqual(*m, want0) {
 			t.Errorf("got %+v", m)
 		}
@@ -199,8 +207,8 @@ func TestCancel(t *testing.T) {
 	}
 }
 
-// TestCrash cuts the power, or fails the call, at every system call. A snapshot whose Close succeeded must exist, any other
-// must be complete or absent, and the older one must remain.
+// TestCrash cuts the power, or fails the call, at every system call. A snapshot whose Close succeeded must exist, any
+// other must be complete or absent, and the older one must remain.
 func TestCrash(t *testing.T) {
 	data := random(1, 9<<20) // more than one sync
 	seeds := scale.N(4)      // a unit costs a fifth of a second
@@ -254,7 +262,8 @@ func TestCrash(t *testing.T) {
 			if err == nil && list[0].Index != 3 {
 				t.Fatalf("call %d, seed %d: an acknowledged snapshot is gone", n, seed)
 			}
-			if _, got, err := load(s, list[0].ID); err != nil || !bytes.Equal(got, map[uint64][]byte{2: data[:2], 3: data}[list[0].Index]) {
+			if _, got, err := load(s, list[0].ID); err != nil ||
+				!bytes.Equal(got, map[uint64][]byte{2: data[:2], 3: data}[list[0].Index]) {
 				t.Fatalf("call %d, seed %d: %v", n, seed, err)
 			}
 			for _, name := range d.Names() {
@@ -270,7 +279,8 @@ func TestCrash(t *testing.T) {
 	}
 }
 
-// TestCorruptSnapshot flips, swaps and truncates. The damage must be detected, without a fallback to the older snapshot.
+// TestCorruptSnapshot flips, swaps and truncates. The damage must be detected, without a fallback to the older
+// snapshot.
 func TestCorruptSnapshot(t *testing.T) {
 	data := random(1, 256<<10+100)
 	d := disk.New()
@@ -333,7 +343,8 @@ func TestCorruptSnapshot(t *testing.T) {
 	check("longer", append(bytes.Clone(good), make([]byte, 8)...))
 	check("another snapshot", older)
 	d.WriteFile(names[1], good)
-	if _, got, err := load(open(t, d), strings.TrimSuffix(filepath.Base(names[1]), ".snap")); err != nil || !bytes.Equal(got, data) {
+	if _, got, err := load(open(t, d), strings.TrimSuffix(filepath.Base(names[1]), ".snap")); err != nil ||
+		!bytes.Equal(got, data) {
 		t.Fatal("the sound one was not read:", err)
 	}
 }
@@ -379,7 +390,12 @@ func TestSnapshotAfterCorruption(t *testing.T) {
 func TestGolden(t *testing.T) {
 	const golden = "testdata/v1.snap"
 	d := disk.New()
-	conf := raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: "a", Address: "10.0.0.1:7000"}, {Suffrage: raft.Nonvoter, ID: "b", Address: "[::1]:2"}}}
+	conf := raft.Configuration{
+		Servers: []raft.Server{
+			{Suffrage: raft.Voter, ID: "a", Address: "10.0.0.1:7000"},
+			{Suffrage: raft.Nonvoter, ID: "b", Address: "[::1]:2"},
+		},
+	}
 	k, err := open(t, d).Create(raft.SnapshotVersionMax, 0x1234, 5, conf, 0x1200, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -408,7 +424,8 @@ func TestGolden(t *testing.T) {
 	}
 	d.WriteFile(d.Names()[0], want)
 	m, state, err := load(open(t, d), k.ID())
-	if err != nil || string(state) != "the state" || m.Index != 0x1234 || m.Term != 5 || m.ConfigurationIndex != 0x1200 || !reflect.DeepEqual(m.Configuration, conf) {
+	if err != nil || string(state) != "the state" || m.Index != 0x1234 || m.Term != 5 ||
+		m.ConfigurationIndex != 0x1200 || !reflect.DeepEqual(m.Configuration, conf) {
 		t.Errorf("%+v %q %v", m, state, err)
 	}
 }
@@ -467,7 +484,12 @@ func TestBlocksSwapped(t *testing.T) {
 		t.Fatal(err)
 	}
 	first := len(good) - 32 - 3*block
-	for what, order := range map[string][]int{"swapped": {1, 0, 2}, "last first": {2, 1, 0}, "one missing": {0, 2}, "one twice": {0, 1, 1, 2}} {
+	for what, order := range map[string][]int{
+		"swapped":     {1, 0, 2},
+		"last first":  {2, 1, 0},
+		"one missing": {0, 2},
+		"one twice":   {0, 1, 1, 2},
+	} {
 		spoilt := bytes.Clone(good[:first])
 		for _, i := range order {
 			spoilt = append(spoilt, good[first+i*block:first+(i+1)*block]...)

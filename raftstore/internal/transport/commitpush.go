@@ -9,12 +9,12 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
-// RunCommitPush sends the commit index to each follower as soon as the leader has applied the entry and the follower has it.
-// Raft's heartbeats carry no commit index, and its next request may be far off. It returns when the node stops.
+// RunCommitPush sends the commit index to each follower as soon as the leader has applied the entry and the follower
+// has it. Raft's heartbeats carry no commit index, and its next request may be far off. It returns when the node stops.
 //
-// If entries follow each other closely, as from a client that puts key after key, the next request will carry the index, and
-// pushing to two followers would cost a fifth of each put's time. The push is then deferred briefly for followers without
-// waiting callers.
+// If entries follow each other closely, as from a client that puts key after key, the next request will carry the
+// index, and pushing to two followers would cost a fifth of each put's time. The push is then deferred briefly for
+// followers without waiting callers.
 func (t *Transport) RunCommitPush() {
 	const soon = time.Millisecond
 	later := time.NewTimer(0)
@@ -34,7 +34,8 @@ func (t *Transport) RunCommitPush() {
 			index, since = v.Applied, now
 		}
 		if term, ok := t.cfg.Node.ReadyTerm(); ok && index == t.raft.Load().LastIndex() {
-			due, needSender, deferred := t.progress.followersToNotify(t.cfg.Node.OtherMembers(), term, index, idleAfter, time.Now())
+			due, needSender, deferred := t.progress.followersToNotify(t.cfg.Node.OtherMembers(), term, index, idleAfter,
+				time.Now())
 			for _, p := range needSender {
 				t.cfg.Go(func() { t.runCommitSender(p) })
 			}

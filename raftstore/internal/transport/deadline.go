@@ -17,8 +17,8 @@ func timeForBytes(n int64, timeout time.Duration) time.Duration {
 	return time.Duration(n/bytesPerTimeout) * timeout
 }
 
-// sizedStream dials connections whose deadlines follow the size of a request. Raft gives a batch of many megabytes the time
-// of a heartbeat, and on a slow link would send it again for ever.
+// sizedStream dials connections whose deadlines follow the size of a request. Raft gives a batch of many megabytes the
+// time of a heartbeat, and on a slow link would send it again for ever.
 type sizedStream struct{ raft.StreamLayer }
 
 func (s sizedStream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, error) {

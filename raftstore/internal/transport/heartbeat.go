@@ -10,8 +10,8 @@ import (
 //
 // Raft handles heartbeats on the connection's goroutine, so that a slow disk does not delay them. In raft 1.8 that can
 // change the term while the main loop still acts as leader and appends an entry, now under the new leader's term. Two
-// different entries then have the same index and term, and this node's state diverges for good. So a change of term or role
-// is left to the new leader's first request with entries, which the main loop handles.
+// different entries then have the same index and term, and this node's state diverges for good. So a change of term or
+// role is left to the new leader's first request with entries, which the main loop handles.
 func (t *Transport) SetHeartbeatHandler(f func(raft.RPC)) {
 	t.NetworkTransport.SetHeartbeatHandler(func(call raft.RPC) { t.handleHeartbeat(call, f) })
 }
@@ -34,9 +34,11 @@ func (t *Transport) handleHeartbeat(call raft.RPC, f func(raft.RPC)) {
 
 var errTermRegressed = errors.New("transport: a heartbeat has set the term back")
 
-// RequestVote first waits for heartbeats that arrived before this node became a candidate. Handling one of them could set
-// the term back.
-func (t *Transport) RequestVote(id raft.ServerID, to raft.ServerAddress, q *raft.RequestVoteRequest, r *raft.RequestVoteResponse) error {
+// RequestVote first waits for heartbeats that arrived before this node became a candidate. Handling one of them could
+// set the term back.
+func (t *Transport) RequestVote(
+	id raft.ServerID, to raft.ServerAddress, q *raft.RequestVoteRequest, r *raft.RequestVoteResponse,
+) error {
 	t.heartbeatMu.Lock()
 	t.heartbeatMu.Unlock() //nolint:staticcheck // only waits for the readers
 	if self := t.raft.Load(); self != nil && self.CurrentTerm() != q.Term {

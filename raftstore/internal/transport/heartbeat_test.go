@@ -18,7 +18,8 @@ func TestVoteAfterHeartbeats(t *testing.T) {
 	tr := &Transport{NetworkTransport: network}
 	cfg, store := raft.DefaultConfig(), raft.NewInmemStore()
 	cfg.LocalID, cfg.LogOutput = "a", io.Discard
-	r, err := raft.NewRaft(cfg, nil, store, store, raft.NewInmemSnapshotStore(), tr) // it is in no cluster, and follows in term 0
+	// It is in no cluster, and follows in term 0.
+	r, err := raft.NewRaft(cfg, nil, store, store, raft.NewInmemSnapshotStore(), tr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -30,11 +31,15 @@ func TestVoteAfterHeartbeats(t *testing.T) {
 	tr.Attach(r)
 
 	answering, answer := make(chan bool), make(chan bool)
-	go tr.handleHeartbeat(raft.RPC{Command: &raft.AppendEntriesRequest{}}, func(raft.RPC) { answering <- true; <-answer })
+	go tr.handleHeartbeat(raft.RPC{Command: &raft.AppendEntriesRequest{}}, func(raft.RPC) {
+		answering <- true
+		<-answer
+	})
 	<-answering
 	asked := make(chan error, 1)
 	go func() {
-		asked <- tr.RequestVote("b", network.LocalAddr(), &raft.RequestVoteRequest{Term: 1}, &raft.RequestVoteResponse{})
+		asked <- tr.RequestVote("b", network.LocalAddr(), &raft.RequestVoteRequest{Term: 1},
+			&raft.RequestVoteResponse{})
 	}()
 	select {
 	case err := <-asked:

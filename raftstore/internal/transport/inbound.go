@@ -15,13 +15,13 @@ var errSnapshotStalled = errors.New("transport: the leader has stopped sending i
 // Consumer returns the requests that RunInbound passes on.
 func (t *Transport) Consumer() <-chan raft.RPC { return t.inbound }
 
-// RunInbound passes the peers' requests, except heartbeats, to Raft in order. Call it after Attach; it returns when the node
-// stops. It makes up for four defects of a follower in raft 1.8:
+// RunInbound passes the peers' requests, except heartbeats, to Raft in order. Call it after Attach; it returns when the
+// node stops. It makes up for four defects of a follower in raft 1.8:
 //
 //   - It rejects a request that begins before its own log does, and is then sent a snapshot.
 //   - It installs a snapshot that it already has, and drops the entries after it, which it may have acknowledged.
-//   - It empties its log for a snapshot but remembers the old last entry. Unless that lies before the snapshot's end, no
-//     request matches again, and the snapshot is sent for ever.
+//   - It empties its log for a snapshot but remembers the old last entry. Unless that lies before the snapshot's end,
+//     no request matches again, and the snapshot is sent for ever.
 //   - It waits without limit for the rest of a snapshot, and meanwhile neither votes nor follows another leader.
 func (t *Transport) RunInbound() {
 	for {
@@ -68,8 +68,8 @@ func (t *Transport) appendLocally(q *raft.AppendEntriesRequest) bool {
 	return ok && r.Success
 }
 
-// skipCompacted removes the part of q that this node has only in a snapshot. That part is committed, so it matches the log
-// of every leader that Raft listens to.
+// skipCompacted removes the part of q that this node has only in a snapshot. That part is committed, so it matches the
+// log of every leader that Raft listens to.
 func (t *Transport) skipCompacted(q *raft.AppendEntriesRequest) {
 	compacted := t.raft.Load().AppliedIndex()
 	if first := t.cfg.Log.OldestIndex(); first > 0 {
@@ -108,7 +108,11 @@ func (t *Transport) installUnlessPresent(q *raft.InstallSnapshotRequest, data io
 	}
 	t.correctLastEntry(q.RPCHeader, q.Term)
 	probe := &raft.AppendEntriesRequest{
-		RPCHeader: q.RPCHeader, Term: q.Term, PrevLogEntry: q.LastLogIndex, PrevLogTerm: q.LastLogTerm, LeaderCommitIndex: q.LastLogIndex,
+		RPCHeader:         q.RPCHeader,
+		Term:              q.Term,
+		PrevLogEntry:      q.LastLogIndex,
+		PrevLogTerm:       q.LastLogTerm,
+		LeaderCommitIndex: q.LastLogIndex,
 	}
 	t.skipCompacted(probe)
 	if t.appendLocally(probe) {
@@ -123,8 +127,9 @@ func (t *Transport) installUnlessPresent(q *raft.InstallSnapshotRequest, data io
 	return response
 }
 
-// correctLastEntry makes Raft take the end of the installed snapshot for its last entry. Only an append does that, so it is
-// given one that the log does not store. If the leader's term is over, the next leader's request brings another attempt.
+// correctLastEntry makes Raft take the end of the installed snapshot for its last entry. Only an append does that, so
+// it is given one that the log does not store. If the leader's term is over, the next leader's request brings another
+// attempt.
 func (t *Transport) correctLastEntry(leader raft.RPCHeader, term uint64) {
 	if t.snapshotEnd == nil {
 		return

@@ -17,8 +17,8 @@ func lastMatchedIndex(q *raft.AppendEntriesRequest) uint64 {
 	return q.PrevLogEntry
 }
 
-// progressTracker records what each follower has, and which commit index it knows. Progress is reset in each term. It is
-// safe for concurrent use.
+// progressTracker records what each follower has, and which commit index it knows. Progress is reset in each term. It
+// is safe for concurrent use.
 type progressTracker struct {
 	mu    sync.Mutex
 	term  uint64
@@ -97,8 +97,8 @@ func (a *progressTracker) recordRequest(id datadir.NodeID, now time.Time) {
 }
 
 // followersToNotify returns the followers among ids that have the log up to index but do not know that it is committed.
-// needSender is the subset that has no sender goroutine yet. If idleAfter is not 0, followers without a request for that
-// long are left out, and deferred reports whether there were any.
+// needSender is the subset that has no sender goroutine yet. If idleAfter is not 0, followers without a request for
+// that long are left out, and deferred reports whether there were any.
 func (a *progressTracker) followersToNotify(
 	ids []datadir.NodeID, term, index uint64, idleAfter time.Duration, now time.Time,
 ) (due, needSender []*followerProgress, deferred bool) {

@@ -12,18 +12,20 @@ var errResigned = errors.New("transport: this leader has resigned, because its d
 // HasResigned reports whether this node has given up leading in term. Raft learns of it only when the disk returns.
 func (t *Transport) HasResigned(term uint64) bool { return term != 0 && t.resignedTerm.Load() == term }
 
-// resignIfDiskHangs reports whether this leader must stay silent for the rest of term, so that the others elect a new one.
-// Raft sends heartbeats whatever the disk does, and a leadership transfer needs its main loop, which waits for the disk.
+// resignIfDiskHangs reports whether this leader must stay silent for the rest of term, so that the others elect a new
+// one. Raft sends heartbeats whatever the disk does, and a leadership transfer needs its main loop, which waits for the
+// disk.
 func (t *Transport) resignIfDiskHangs(term uint64) bool {
 	now, limit := time.Now(), 2*t.cfg.RPCTimeout
-	if t.cfg.Log.CurrentWriteDuration(now) > limit && t.cfg.Node.IsLeaderInTerm(term) && t.hasHealthyMajority(now.Add(-limit)) {
+	if t.cfg.Log.CurrentWriteDuration(now) > limit && t.cfg.Node.IsLeaderInTerm(term) &&
+		t.hasHealthyMajority(now.Add(-limit)) {
 		t.resignedTerm.Store(term)
 	}
 	return t.HasResigned(term)
 }
 
-// hasHealthyMajority reports whether the other voters that have answered promptly since a time are a majority. If they are
-// not, as when all share one slow volume, resigning would replace a slow leader by none.
+// hasHealthyMajority reports whether the other voters that have answered promptly since a time are a majority. If they
+// are not, as when all share one slow volume, resigning would replace a slow leader by none.
 func (t *Transport) hasHealthyMajority(since time.Time) bool {
 	voters, healthy := t.cfg.Node.Voters(), 0
 	for _, id := range voters {

@@ -11,7 +11,8 @@ import (
 var errRolledBack = errors.New("transport: the follower has lost entries that it had stored")
 
 // durableIndex returns the index that a peer's log must reach for as long as the peer is in term. Entries that it
-// acknowledged in this term count, because a leader never takes its own back. Of earlier terms only committed ones count.
+// acknowledged in this term count, because a leader never takes its own back. Of earlier terms only committed ones
+// count.
 func (a *progressTracker) durableIndex(id datadir.NodeID, term uint64) (index uint64) {
 	a.withPeer(id, func(p *followerProgress) {
 		index = p.storedCommit
@@ -22,8 +23,8 @@ func (a *progressTracker) durableIndex(id datadir.NodeID, term uint64) (index ui
 	return index
 }
 
-// recordLeaderCommit notes a commit index that a leader has sent. That leader has the entry on its disk, so its successor
-// can tell if it returns with less.
+// recordLeaderCommit notes a commit index that a leader has sent. That leader has the entry on its disk, so its
+// successor can tell if it returns with less.
 func (a *progressTracker) recordLeaderCommit(id datadir.NodeID, commit uint64) {
 	a.withPeer(id, func(p *followerProgress) { p.storedCommit = max(p.storedCommit, commit) })
 }

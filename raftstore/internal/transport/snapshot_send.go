@@ -20,11 +20,18 @@ const (
 	snapshotCatchUp  = 5  // for the follower to fetch the entries after it
 )
 
-// InstallSnapshot waits until the peer is reachable and then sends a snapshot, for as long as that makes progress. It cannot
-// retry, because data can be read only once.
-func (t *Transport) InstallSnapshot(id raft.ServerID, _ raft.ServerAddress, q *raft.InstallSnapshotRequest, r *raft.InstallSnapshotResponse, data io.Reader) error {
+// InstallSnapshot waits until the peer is reachable and then sends a snapshot, for as long as that makes progress. It
+// cannot retry, because data can be read only once.
+func (t *Transport) InstallSnapshot(
+	id raft.ServerID,
+	_ raft.ServerAddress,
+	q *raft.InstallSnapshotRequest,
+	r *raft.InstallSnapshotResponse,
+	data io.Reader,
+) error {
 	peer := datadir.NodeID(id)
-	if err := t.retryWhileLeader(id, q.Term, true, func() error { return t.callPeer(peer, rpc.KindTerm, nil) }); err != nil {
+	err := t.retryWhileLeader(id, q.Term, true, func() error { return t.callPeer(peer, rpc.KindTerm, nil) })
+	if err != nil {
 		return err
 	}
 	if t.HasResigned(q.Term) {
@@ -34,7 +41,9 @@ func (t *Transport) InstallSnapshot(id raft.ServerID, _ raft.ServerAddress, q *r
 }
 
 // streamSnapshot uses a transport of its own, because the shared one would set a fixed deadline.
-func (t *Transport) streamSnapshot(id raft.ServerID, q *raft.InstallSnapshotRequest, r *raft.InstallSnapshotResponse, data *progressReader) error {
+func (t *Transport) streamSnapshot(
+	id raft.ServerID, q *raft.InstallSnapshotRequest, r *raft.InstallSnapshotResponse, data *progressReader,
+) error {
 	conn, err := t.cfg.RPC.RaftStreamLayer().Dial(raft.ServerAddress(id), t.cfg.RPCTimeout)
 	if err != nil {
 		return err
@@ -52,7 +61,9 @@ func (t *Transport) streamSnapshot(id raft.ServerID, q *raft.InstallSnapshotRequ
 }
 
 // awaitSnapshotStall returns when ctx ends or the transfer should be given up.
-func (t *Transport) awaitSnapshotStall(ctx context.Context, id raft.ServerID, q *raft.InstallSnapshotRequest, data *progressReader) {
+func (t *Transport) awaitSnapshotStall(
+	ctx context.Context, id raft.ServerID, q *raft.InstallSnapshotRequest, data *progressReader,
+) {
 	unit := t.cfg.RPCTimeout
 	tick := time.NewTicker(unit)
 	defer tick.Stop()
@@ -75,8 +86,8 @@ func (t *Transport) awaitSnapshotStall(ctx context.Context, id raft.ServerID, q 
 	}
 }
 
-// IsSendingSnapshot reports whether a lengthy transfer is in progress or has just ended. Truncating the log meanwhile would
-// make the follower need the next snapshot too.
+// IsSendingSnapshot reports whether a lengthy transfer is in progress or has just ended. Truncating the log meanwhile
+// would make the follower need the next snapshot too.
 func (t *Transport) IsSendingSnapshot() bool {
 	at := t.snapshotSentAt.Load()
 	return at != nil && time.Since(*at) < snapshotCatchUp*t.cfg.RPCTimeout

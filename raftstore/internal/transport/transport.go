@@ -1,4 +1,5 @@
-// Package transport is the Raft transport of a store. It works around defects of raft 1.8 and pushes commits to followers.
+// Package transport is the Raft transport of a store. It works around defects of raft 1.8 and pushes commits to
+// followers.
 package transport
 
 import (
@@ -48,15 +49,16 @@ type Config struct {
 
 // Transport is raft.NetworkTransport with these changes.
 //
-// It has no pipelines. In raft 1.8 a leader that waits for room in a pipeline blocks for ever, and Shutdown with it, if the
-// goroutine that reads the responses has ended. Entries are large, so a second request in flight gained nothing measurable.
+// It has no pipelines. In raft 1.8 a leader that waits for room in a pipeline blocks for ever, and Shutdown with it, if
+// the goroutine that reads the responses has ended. Entries are large, so a second request in flight gained nothing
+// measurable.
 //
-// It retries a request with entries every few milliseconds while the peer is unreachable. Raft would back off for up to 10
-// s, and a peer that has returned would wait that long.
+// It retries a request with entries every few milliseconds while the peer is unreachable. Raft would back off for up to
+// 10 s, and a peer that has returned would wait that long.
 //
-// It caps a request's commit index at the last entry that the request matches. Raft reads the commit index after choosing
-// the entries, and the follower applies it to its whole log (raft 1.8, appendEntries; the paper uses the index of the last
-// new entry). A deposed leader would then commit entries that only it has, and acknowledge them.
+// It caps a request's commit index at the last entry that the request matches. Raft reads the commit index after
+// choosing the entries, and the follower applies it to its whole log (raft 1.8, appendEntries; the paper uses the index
+// of the last new entry). A deposed leader would then commit entries that only it has, and acknowledge them.
 //
 // It reports a follower's acknowledgement only once the entries are on the leader's own disk: see [logstore.Store].
 //
@@ -91,8 +93,12 @@ type Transport struct {
 func New(cfg Config) *Transport {
 	stream := cfg.RPC.RaftStreamLayer()
 	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: sizedStream{stream}, ServerAddressProvider: stream, MaxPool: 3, Timeout: cfg.RPCTimeout, Logger: cfg.Logger,
-		MaxRPCsInFlight: 1, // disables pipelines
+		Stream:                sizedStream{stream},
+		ServerAddressProvider: stream,
+		MaxPool:               3,
+		Timeout:               cfg.RPCTimeout,
+		Logger:                cfg.Logger,
+		MaxRPCsInFlight:       1, // disables pipelines
 	})
 	return &Transport{
 		NetworkTransport: network, cfg: cfg,
@@ -104,10 +110,14 @@ func New(cfg Config) *Transport {
 func (t *Transport) Attach(r *raft.Raft) { t.raft.Store(r) }
 
 // AppendEntries sends entries, a commit index or a heartbeat.
-func (t *Transport) AppendEntries(id raft.ServerID, _ raft.ServerAddress, q *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse) error {
+func (t *Transport) AppendEntries(
+	id raft.ServerID, _ raft.ServerAddress, q *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse,
+) error {
 	heartbeat := q.PrevLogEntry == 0 && len(q.Entries) == 0 && q.LeaderCommitIndex == 0
 	q.LeaderCommitIndex = min(q.LeaderCommitIndex, lastMatchedIndex(q))
-	err := t.retryWhileLeader(id, q.Term, !heartbeat, func() error { return t.sendAppend(datadir.NodeID(id), q, r, heartbeat) })
+	err := t.retryWhileLeader(id, q.Term, !heartbeat, func() error {
+		return t.sendAppend(datadir.NodeID(id), q, r, heartbeat)
+	})
 	if err == nil && len(q.Entries) > 0 {
 		err = t.cfg.Log.WaitDurable(lastMatchedIndex(q)) // Raft already counts this node's copy
 	}
@@ -118,7 +128,9 @@ func (t *Transport) AppendEntries(id raft.ServerID, _ raft.ServerAddress, q *raf
 }
 
 // sendAppend makes one attempt to send q.
-func (t *Transport) sendAppend(id datadir.NodeID, q *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse, heartbeat bool) error {
+func (t *Transport) sendAppend(
+	id datadir.NodeID, q *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse, heartbeat bool,
+) error {
 	if t.resignIfDiskHangs(q.Term) {
 		return errResigned
 	}
@@ -126,7 +138,8 @@ func (t *Transport) sendAppend(id datadir.NodeID, q *raft.AppendEntriesRequest, 
 	err := t.trackRequest(id, len(q.Entries) > 0, func() error {
 		return t.sendAndCount(id, q, r, heartbeat)
 	})
-	// A later leader may have truncated the follower's log, and the reply to a heartbeat need not have the log's length.
+	// A later leader may have truncated the follower's log, and the reply to a heartbeat need not have the log's
+	// length.
 	if err == nil && !heartbeat && r.Term == q.Term && r.LastLog < durable {
 		return t.refuseRolledBack(id, durable, r.LastLog)
 	}
@@ -134,7 +147,9 @@ func (t *Transport) sendAppend(id datadir.NodeID, q *raft.AppendEntriesRequest, 
 }
 
 // sendAndCount takes only a heartbeat's time for a round trip, because the others wait for the follower's disk.
-func (t *Transport) sendAndCount(id datadir.NodeID, q *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse, heartbeat bool) error {
+func (t *Transport) sendAndCount(
+	id datadir.NodeID, q *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse, heartbeat bool,
+) error {
 	start := time.Now()
 	err := t.NetworkTransport.AppendEntries(raft.ServerID(id), raft.ServerAddress(id), q, r)
 	if err != nil {
@@ -157,8 +172,8 @@ func (t *Transport) callPeer(id datadir.NodeID, kind byte, body []byte) error {
 	}
 }
 
-// retryWhileLeader calls f. With retry, it repeats f until it succeeds, this node no longer leads in term, or the peer is
-// removed.
+// retryWhileLeader calls f. With retry, it repeats f until it succeeds, this node no longer leads in term, or the peer
+// is removed.
 func (t *Transport) retryWhileLeader(id raft.ServerID, term uint64, retry bool, f func() error) error {
 	err := f()
 	if err == nil || !retry {

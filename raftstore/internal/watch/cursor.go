@@ -2,8 +2,8 @@ package watch
 
 import "github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 
-// Cursor reads the changes to a span from the history. It holds no view between calls, so a slow watcher pins none of the
-// store's memory. It is not safe for concurrent use.
+// Cursor reads the changes to a span from the history. It holds no view between calls, so a slow watcher pins none of
+// the store's memory. It is not safe for concurrent use.
 type Cursor struct {
 	hub      *Hub
 	view     func() *mvcc.View // returns the newest view
@@ -23,8 +23,8 @@ func (h *Hub) NewCursor(sp mvcc.Span, at uint64, view func() *mvcc.View) *Cursor
 // Close unregisters the cursor.
 func (c *Cursor) Close() { c.hub.leaveTopic(c.group) }
 
-// SkipTo positions the cursor after revision at. The revision must come from a view taken after NewCursor or, if the cursor
-// was compacted, after the Poll that reported it.
+// SkipTo positions the cursor after revision at. The revision must come from a view taken after NewCursor or, if the
+// cursor was compacted, after the Poll that reported it.
 func (c *Cursor) SkipTo(at uint64) { c.at, c.reported, c.started = at, at, true }
 
 // PollResult is the position of a cursor after Poll.
@@ -36,8 +36,9 @@ type PollResult struct {
 	Wake        <-chan struct{} // closed when there may be new changes
 }
 
-// Poll calls f with each unread version, in order, and the view that contains it. Once f returns true, Poll stops at the end
-// of that revision; it never splits one. It reads up to the hub's revision or, if now is set, up to the store's.
+// Poll calls f with each unread version, in order, and the view that contains it. Once f returns true, Poll stops at
+// the end of that revision; it never splits one. It reads up to the hub's revision or, if now is set, up to the
+// store's.
 func (c *Cursor) Poll(now bool, f func(*mvcc.View, mvcc.Version) (enough bool)) PollResult {
 	n := c.hub.updateSince(c.group, c.at)
 	v := c.view() // at least as new as n

@@ -13,8 +13,8 @@ import (
 // maxTouched is how many revisions a topic remembers. A watcher that lags further scans the history.
 const maxTouched = 256
 
-// Hub tracks the watched spans and the revisions that recently touched each. All watchers of one span share a topic. It is
-// safe for concurrent use.
+// Hub tracks the watched spans and the revisions that recently touched each. All watchers of one span share a topic. It
+// is safe for concurrent use.
 type Hub struct {
 	mu         sync.Mutex
 	ranges     intervalTree      // topics of ranges
@@ -42,8 +42,8 @@ type topic struct {
 	idleElem    *list.Element // element of Hub.idle; nil for a topic of KeyWaiters
 }
 
-// wakeGroup is a part of a topic's watchers that share a wake channel. The groups of a large topic are woken one by one, so
-// that other goroutines, above all the next writer, do not queue behind all of its watchers.
+// wakeGroup is a part of a topic's watchers that share a wake channel. The groups of a large topic are woken one by
+// one, so that other goroutines, above all the next writer, do not queue behind all of its watchers.
 type wakeGroup struct {
 	topic *topic
 	count int
@@ -57,7 +57,13 @@ const (
 
 // New returns a hub that begins at a revision.
 func New(rev uint64) *Hub {
-	h := &Hub{keys: map[string]*topic{}, waiterKeys: map[string]*topic{}, idle: list.New(), seen: rev, closedChan: make(chan struct{})}
+	h := &Hub{
+		keys:       map[string]*topic{},
+		waiterKeys: map[string]*topic{},
+		idle:       list.New(),
+		seen:       rev,
+		closedChan: make(chan struct{}),
+	}
 	close(h.closedChan)
 	return h
 }
@@ -76,8 +82,8 @@ func (h *Hub) Count() int {
 	return h.count
 }
 
-// Advance processes the writes up to v's revision and returns the number of watchers woken. It calls Restart if v is older
-// than Seen or its history does not reach back that far.
+// Advance processes the writes up to v's revision and returns the number of watchers woken. It calls Restart if v is
+// older than Seen or its history does not reach back that far.
 func (h *Hub) Advance(v *mvcc.View) (woken int) {
 	if h.Seen() > v.Rev || h.Seen()+1 < v.Floor {
 		return h.Restart(v.Rev)
@@ -177,8 +183,8 @@ func (h *Hub) scheduleWake(t *topic) {
 	}
 }
 
-// NotifyProgress lets about n idle watchers report progress, least recently notified first. It returns how many it notified;
-// fewer than n means that all are up to date.
+// NotifyProgress lets about n idle watchers report progress, least recently notified first. It returns how many it
+// notified; fewer than n means that all are up to date.
 func (h *Hub) NotifyProgress(n int) (notified int) {
 	defer h.wakePending()
 	h.mu.Lock()
@@ -194,8 +200,8 @@ func (h *Hub) NotifyProgress(n int) (notified int) {
 	return notified
 }
 
-// Restart jumps to rev when the revisions in between are unavailable, and wakes all watchers. A jump backwards means that
-// the state was replaced, and invalidates every cursor.
+// Restart jumps to rev when the revisions in between are unavailable, and wakes all watchers. A jump backwards means
+// that the state was replaced, and invalidates every cursor.
 func (h *Hub) Restart(rev uint64) (woken int) {
 	h.mu.Lock()
 	if rev < h.seen {
@@ -309,7 +315,13 @@ func (h *Hub) updateSince(b *wakeGroup, rev uint64) topicUpdate {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	t := b.topic
-	n := topicUpdate{complete: rev >= t.since, seen: h.seen, progressRev: t.progressRev, epoch: h.epoch, wake: h.closedChan}
+	n := topicUpdate{
+		complete:    rev >= t.since,
+		seen:        h.seen,
+		progressRev: t.progressRev,
+		epoch:       h.epoch,
+		wake:        h.closedChan,
+	}
 	i, _ := slices.BinarySearch(t.touched, rev+1)
 	n.touched = t.touched[i:]
 	if !h.closed {
@@ -364,7 +376,8 @@ func (h *Hub) Run(views func() []*mvcc.View, fresh, done <-chan struct{}) {
 		}
 		if !resting && h.NotifyProgress(progressBatch) > 0 {
 			n := h.Count()
-			pause.Reset(max(progressInterval, time.Duration(n)*progressCostPerWatcher) * progressBatch / time.Duration(max(n, progressBatch)))
+			pause.Reset(max(progressInterval, time.Duration(n)*progressCostPerWatcher) * progressBatch /
+				time.Duration(max(n, progressBatch)))
 			resting = true
 		}
 	}

@@ -7,8 +7,8 @@ import (
 )
 
 // intervalTree finds the spans that contain a key. It is a treap ordered by span start, in which each node stores the
-// greatest end in its subtree (Cormen et al., Introduction to Algorithms, 14.3; Seidel and Aragon, Randomized Search Trees).
-// Finding m of n spans takes O(m log n) steps.
+// greatest end in its subtree (Cormen et al., Introduction to Algorithms, 14.3; Seidel and Aragon, Randomized Search
+// Trees). Finding m of n spans takes O(m log n) steps.
 type intervalTree struct {
 	root *treeNode
 	seed uint64

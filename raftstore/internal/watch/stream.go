@@ -26,7 +26,9 @@ const (
 
 // runDeliveryLoop alternates between polling into collect and calling deliver, until deliver returns false or the
 // subscription ends.
-func (f *Subscription) runDeliveryLoop(ctx context.Context, c *Cursor, collect func(*mvcc.View, mvcc.Version) bool, deliver func(PollResult) (bool, error)) error {
+func (f *Subscription) runDeliveryLoop(
+	ctx context.Context, c *Cursor, collect func(*mvcc.View, mvcc.Version) bool, deliver func(PollResult) (bool, error),
+) error {
 	now := false
 	for {
 		if err := f.terminalError(ctx); err != nil {
@@ -60,8 +62,8 @@ func (f *Subscription) terminalError(ctx context.Context) error {
 }
 
 // StreamEvents yields the events of a clusterparts.Watch, starting with a snapshot of the view and revision that open
-// returns. value copies the payload of a version with the given key, and returns its size. StreamEvents returns the error
-// that ended the watch, or nil if yield returned false.
+// returns. value copies the payload of a version with the given key, and returns its size. StreamEvents returns the
+// error that ended the watch, or nil if yield returned false.
 func StreamEvents[T any](ctx context.Context, f Subscription, open func() (*mvcc.View, uint64, error),
 	value func(to *T, key string, ver mvcc.Version) int, yield func(clusterparts.Event[T]) bool) error {
 	w := eventStream[T]{Subscription: f, value: value, yield: yield}
@@ -70,7 +72,9 @@ func StreamEvents[T any](ctx context.Context, f Subscription, open func() (*mvcc
 	if err := w.sendSnapshot(ctx, open); err != nil || w.stopped {
 		return err
 	}
-	return w.runDeliveryLoop(ctx, w.cursor, w.bufferEvent, func(t PollResult) (bool, error) { return w.deliverEvents(ctx, t) })
+	return w.runDeliveryLoop(ctx, w.cursor, w.bufferEvent, func(t PollResult) (bool, error) {
+		return w.deliverEvents(ctx, t)
+	})
 }
 
 type eventStream[T any] struct {
@@ -92,8 +96,8 @@ func (w *eventStream[T]) yieldEvent(ev clusterparts.Event[T]) bool {
 	return !w.stopped
 }
 
-// sendSnapshot yields all keys of the span. It pins its view meanwhile, so that compaction cannot keep a slow consumer from
-// finishing.
+// sendSnapshot yields all keys of the span. It pins its view meanwhile, so that compaction cannot keep a slow consumer
+// from finishing.
 func (w *eventStream[T]) sendSnapshot(ctx context.Context, open func() (*mvcc.View, uint64, error)) error {
 	v, at, err := open()
 	if err != nil {
@@ -202,11 +206,17 @@ type HistoryFilter struct {
 	OpOrder           bool // a revision's changes are in the order in which they were made, not by key
 }
 
-// StreamHistory yields all changes from revision from on, one call per revision. A call without changes reports progress.
-// change copies a change, with the previous version if filter asks for it, and returns its size. StreamHistory returns the
-// error that ended the stream, or nil if yield returned false.
-func StreamHistory[T any](ctx context.Context, f Subscription, from uint64, filter HistoryFilter, change func(ver, prev mvcc.Version) (T, int),
-	yield func(rev uint64, changes []T) bool) error {
+// StreamHistory yields all changes from revision from on, one call per revision. A call without changes reports
+// progress. change copies a change, with the previous version if filter asks for it, and returns its size.
+// StreamHistory returns the error that ended the stream, or nil if yield returned false.
+func StreamHistory[T any](
+	ctx context.Context,
+	f Subscription,
+	from uint64,
+	filter HistoryFilter,
+	change func(ver, prev mvcc.Version) (T, int),
+	yield func(rev uint64, changes []T) bool,
+) error {
 	c := f.Hub.NewCursor(f.Span, from-1, f.View)
 	defer c.Close()
 	if v := f.View(); from < v.Floor {

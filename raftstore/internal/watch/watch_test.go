@@ -164,7 +164,8 @@ func TestCursors(t *testing.T) {
 			if want := s.want(f.span, f.from, tk.Rev); !slices.Equal(f.got, want) {
 				t.Fatalf("seed %d: %+v from %d to %d got %q, want %q", seed, f.span, f.from, tk.Rev, f.got, want)
 			}
-			// Without now a cursor reads only as far as the hub, which may itself be behind the floor until its next Advance.
+			// Without now a cursor reads only as far as the hub, which may itself be behind the floor until its next
+			// Advance.
 			if waitsForHub := !now && f.rev >= h.Seen(); f.rev+1 < s.view.Floor && !tk.More && !waitsForHub {
 				t.Fatalf("seed %d: at %d below the floor %d, and not lost", seed, f.rev, s.view.Floor)
 			}
@@ -219,7 +220,8 @@ func TestCursors(t *testing.T) {
 				h.Advance(s.view)
 				for i, f := range all {
 					// The hub is never behind the floor here; if it were, it would wake every cursor.
-					if woken := closed(wakes[i]); woken != (len(s.want(f.span, was, s.view.Rev)) > 0) && was+1 >= s.view.Floor {
+					woken := closed(wakes[i])
+					if woken != (len(s.want(f.span, was, s.view.Rev)) > 0) && was+1 >= s.view.Floor {
 						t.Fatalf("seed %d: woken is %v for %+v, from %d to %d", seed, woken, f.span, was, s.view.Rev)
 					}
 				}
@@ -296,12 +298,15 @@ func TestUntouchedIsNeverLost(t *testing.T) {
 	}
 	s.put("mine/1")
 	h.Advance(s.view)
-	if n := 0; !closed(tk.Wake) || c.Poll(false, func(*mvcc.View, mvcc.Version) bool { n++; return false }).Rev != s.view.Rev || n != 1 {
+	n := 0
+	if !closed(tk.Wake) || c.Poll(false, func(*mvcc.View, mvcc.Version) bool { n++; return false }).Rev != s.view.Rev ||
+		n != 1 {
 		t.Error("the change did not come")
 	}
 }
 
-// TestStateRollback checks that every cursor notices a return to an older state, even if the revision has caught up since.
+// TestStateRollback checks that every cursor notices a return to an older state, even if the revision has caught up
+// since.
 func TestStateRollback(t *testing.T) {
 	s := newStore(t)
 	for range 10 {
@@ -435,7 +440,8 @@ func TestTreeIsShallow(t *testing.T) {
 	}
 }
 
-// TestIndexWaiters checks that a waiter is released exactly when its value is reached, and that a cancelled one is removed.
+// TestIndexWaiters checks that a waiter is released exactly when its value is reached, and that a cancelled one is
+// removed.
 func TestIndexWaiters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rng := rand.New(rand.NewSource(1))

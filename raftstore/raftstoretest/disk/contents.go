@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// contents is the data of a file. Zeros at its end take no memory: the log preallocates megabytes of them on every start,
-// and copying those would be much of what a test costs.
+// contents is the data of a file. Zeros at its end take no memory: the log preallocates megabytes of them on every
+// start, and copying those would be much of what a test costs.
 type contents struct {
 	head []byte // followed by zeros up to size
 	size int64

@@ -29,7 +29,8 @@ func TestContentsAgainstSlice(t *testing.T) {
 			off, p = rng.IntN(40), bytes.Repeat([]byte{0xff}, rng.IntN(60))
 			got := p[:c.readRange(p, int64(off))]
 			if c.size != int64(len(want)) || !bytes.Equal(got, want[min(off, len(want)):min(off+len(p), len(want))]) {
-				t.Fatalf("seed %d, step %d: %d bytes, at %d are %x; want the file %x", seed, step, c.size, off, got, want)
+				t.Fatalf("seed %d, step %d: %d bytes, at %d are %x; want the file %x",
+					seed, step, c.size, off, got, want)
 			}
 		}
 	}

@@ -42,8 +42,10 @@ const (
 	Size
 )
 
-var kindNames = [...]string{"?", "mkdir", "list", "create", "open", "rename", "remove", "syncdir", "lock", "read", "write",
-	"writesync", "sync", "truncate", "size"}
+var kindNames = [...]string{
+	"?", "mkdir", "list", "create", "open", "rename", "remove", "syncdir", "lock", "read", "write",
+	"writesync", "sync", "truncate", "size",
+}
 
 func (k Kind) String() string {
 	if int(k) >= len(kindNames) {
@@ -76,13 +78,13 @@ func (o Op) String() string {
 
 // Fault is how a call fails. The zero Fault lets it succeed.
 type Fault struct {
-	// Err is the call's error. ErrPowerLost cuts the power: all later calls fail too, and this call's data counts as not
-	// synced.
+	// Err is the call's error. ErrPowerLost cuts the power: all later calls fail too, and this call's data counts as
+	// not synced.
 	Err error
 	// Bytes is how much of a failed write still reaches the file: visibly for a Write, durably for a WriteSync.
 	Bytes int
-	// Clean mimics Linux after a failed sync: the data stays readable but is marked clean, so that no later sync makes it
-	// durable.
+	// Clean mimics Linux after a failed sync: the data stays readable but is marked clean, so that no later sync makes
+	// it durable.
 	Clean bool
 }
 
@@ -121,11 +123,16 @@ type pendingWrite struct {
 
 // New returns an empty disk.
 func New() *Disk {
-	return &Disk{dirs: map[string]bool{}, names: map[string]*inode{}, durable: map[string]*inode{}, locks: map[string]bool{}}
+	return &Disk{
+		dirs:    map[string]bool{},
+		names:   map[string]*inode{},
+		durable: map[string]*inode{},
+		locks:   map[string]bool{},
+	}
 }
 
-// Intercept installs f, which is called before each call and decides whether it fails; nil removes it. f runs without a lock
-// held, so it may block (a slow disk) and inspect the disk.
+// Intercept installs f, which is called before each call and decides whether it fails; nil removes it. f runs without a
+// lock held, so it may block (a slow disk) and inspect the disk.
 func (d *Disk) Intercept(f func(Op) Fault) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -225,8 +232,8 @@ func (d *Disk) Kill() *Disk {
 	return out
 }
 
-// Crash simulates a power loss. Further calls on d return ErrPowerLost. The returned disk is the state after the reboot. rng
-// decides the fate of each unsynced change; if it is nil, all are lost.
+// Crash simulates a power loss. Further calls on d return ErrPowerLost. The returned disk is the state after the
+// reboot. rng decides the fate of each unsynced change; if it is nil, all are lost.
 func (d *Disk) Crash(rng *rand.Rand) *Disk {
 	d = d.Kill()
 	if rng != nil { // a journal preserves order, so a prefix survives

@@ -181,7 +181,9 @@ func TestFaults(t *testing.T) {
 	d.Intercept(func(disk.Op) disk.Fault { return disk.Fault{Err: disk.ErrPowerLost} })
 	failed(f.Sync(), disk.ErrPowerLost)
 	d.Intercept(nil)
-	for _, err := range []error{f.Truncate(0), d.SyncDir("d"), d.MkdirAll("e"), d.Remove("d/a"), d.Rename("d/a", "d/b")} {
+	for _, err := range []error{
+		f.Truncate(0), d.SyncDir("d"), d.MkdirAll("e"), d.Remove("d/a"), d.Rename("d/a", "d/b"),
+	} {
 		failed(err, disk.ErrPowerLost)
 	}
 	if want := []string{"write d/a [0+5]", "writesync d/a [2+4]", "sync d/a [0+0]"}; !slices.Equal(ops[:3], want) {
@@ -206,8 +208,13 @@ func TestCapacityAndMissing(t *testing.T) {
 	if size, err := f.Size(); size != 8 || err != nil {
 		t.Error(size, err)
 	}
-	for _, err := range []error{d.Remove("d/x"), d.Rename("d/x", "d/y"), func() error { _, err := d.Open("d/x"); return err }(),
-		func() error { _, err := d.List("x"); return err }(), func() error { _, err := d.Create("x/y"); return err }()} {
+	for _, err := range []error{
+		d.Remove("d/x"),
+		d.Rename("d/x", "d/y"),
+		func() error { _, err := d.Open("d/x"); return err }(),
+		func() error { _, err := d.List("x"); return err }(),
+		func() error { _, err := d.Create("x/y"); return err }(),
+	} {
 		if !errors.Is(err, fs.ErrNotExist) {
 			t.Error(err)
 		}

@@ -22,7 +22,8 @@ func (d *Disk) newFileHandle(name string, n *inode) wal.File {
 	return &file{d: d, name: name, n: n}
 }
 
-// runCall executes a call on an open file. If a fault is injected, it calls onFault instead, to apply the partial effect.
+// runCall executes a call on an open file. If a fault is injected, it calls onFault instead, to apply the partial
+// effect.
 func (f *file) runCall(op Op, do func() error, onFault func(Fault)) error {
 	op.Name = f.name
 	err := f.d.runCall(op, func() error {
@@ -110,8 +111,8 @@ func (f *file) WriteSync(p []byte, off int64) error {
 	})
 }
 
-// makeDurable makes a write durable, along with the file size and therefore earlier truncations. Pending writes to the same range
-// are updated, because they share pages with this one and cannot bring old data back.
+// makeDurable makes a write durable, along with the file size and therefore earlier truncations. Pending writes to the
+// same range are updated, because they share pages with this one and cannot bring old data back.
 func (f *file) makeDurable(w pendingWrite) {
 	var left []pendingWrite
 	for _, q := range f.n.pending {

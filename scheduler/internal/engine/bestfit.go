@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// bestFitIndex sorts the nodes fullest first, then by name. That is the order in which best fit prefers them for any pod.
-// The nodes are stored in blocks that know their maximum free amounts, so that a search can skip whole blocks.
+// bestFitIndex sorts the nodes fullest first, then by name. That is the order in which best fit prefers them for any
+// pod. The nodes are stored in blocks that know their maximum free amounts, so that a search can skip whole blocks.
 type bestFitIndex struct {
 	cursor int
 	blocks []*indexBlock // nil: must be rebuilt
@@ -75,7 +75,9 @@ func (e *Engine) recomputeBlockMax(b *indexBlock) {
 // findInIndex returns the block and offset at which slot i is, or would be inserted.
 func (e *Engine) findInIndex(i int32) (at, in int) {
 	o := &e.index
-	at, _ = slices.BinarySearchFunc(o.blocks, i, func(b *indexBlock, i int32) int { return e.compareIndexed(b.slots[len(b.slots)-1], i) })
+	at, _ = slices.BinarySearchFunc(o.blocks, i, func(b *indexBlock, i int32) int {
+		return e.compareIndexed(b.slots[len(b.slots)-1], i)
+	})
 	if at == len(o.blocks) {
 		return at, 0
 	}
@@ -111,7 +113,11 @@ func (e *Engine) insertIntoIndex(i int32) {
 		b.maxFree[d] = max(b.maxFree[d], free[i])
 	}
 	if half := len(b.slots) / 2; len(b.slots) == blockSize {
-		rest := &indexBlock{slots: append(make([]int32, 0, blockSize), b.slots[half:]...), maxFree: slices.Clone(b.maxFree), maxIsStale: true}
+		rest := &indexBlock{
+			slots:      append(make([]int32, 0, blockSize), b.slots[half:]...),
+			maxFree:    slices.Clone(b.maxFree),
+			maxIsStale: true,
+		}
 		b.slots, b.maxIsStale = b.slots[:half], true
 		o.blocks = slices.Insert(o.blocks, at+1, rest)
 	}
@@ -131,7 +137,9 @@ func (b *indexBlock) mayFit(sp *Spec) bool {
 func (e *Engine) searchIndex(tmpl Template) int32 {
 	sp, c := tmpl.Spec, e.topologyStateFor(tmpl)
 	if sp.OnlyNode != "" {
-		if n := e.nodes[sp.OnlyNode]; n != nil && n.Known && e.fitsResourcesAndVolumes(sp, n.slot) && e.isOpenTo(sp, n) && e.violatedConstraint(c, n) == nil {
+		n := e.nodes[sp.OnlyNode]
+		if n != nil && n.Known && e.fitsResourcesAndVolumes(sp, n.slot) && e.isOpenTo(sp, n) &&
+			e.violatedConstraint(c, n) == nil {
 			return int32(n.slot)
 		}
 		return -1
@@ -141,7 +149,8 @@ func (e *Engine) searchIndex(tmpl Template) int32 {
 			continue
 		}
 		for _, i := range b.slots {
-			if e.fitsResourcesAndVolumes(sp, int(i)) && e.isOpenTo(sp, e.slots[i]) && e.violatedConstraint(c, e.slots[i]) == nil {
+			if e.fitsResourcesAndVolumes(sp, int(i)) && e.isOpenTo(sp, e.slots[i]) &&
+				e.violatedConstraint(c, e.slots[i]) == nil {
 				return i
 			}
 		}
@@ -154,5 +163,6 @@ func (e *Engine) searchIndex(tmpl Template) int32 {
 
 // isOpenTo runs the filters other than those of resources, volumes and other pods.
 func (e *Engine) isOpenTo(sp *Spec, n *Node) bool {
-	return e.staticResult(sp, n.slot)&PassesStatic != 0 && !n.cordoned && n.plannedVictims == 0 && n.firstPortConflict(sp) < 0
+	return e.staticResult(sp, n.slot)&PassesStatic != 0 && !n.cordoned && n.plannedVictims == 0 &&
+		n.firstPortConflict(sp) < 0
 }

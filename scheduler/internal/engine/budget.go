@@ -39,7 +39,8 @@ func (e *Engine) SetBudget(key string, b *Budget) {
 	e.budgetGeneration++
 }
 
-// markBudgetNodesImproved records an event for each node with pods of a changed budget: preemption may now succeed there.
+// markBudgetNodesImproved records an event for each node with pods of a changed budget: preemption may now succeed
+// there.
 func (e *Engine) markBudgetNodesImproved(b *Budget) {
 	for _, n := range e.byName {
 		if b != nil && slices.ContainsFunc(n.Pods, func(p *Pod) bool { return b.selectsPod(p.Labels) }) {
@@ -52,8 +53,8 @@ func (b *Budget) selectsPod(ls *LabelSet) bool {
 	return b.Namespace == ls.Namespace && b.Selector.Matches(ls.Labels)
 }
 
-// BudgetsFor returns the budgets that evicting p counts against. As in kube-scheduler, a preemption victim counts against
-// none if it has no labels, and never against a budget with an empty selector.
+// BudgetsFor returns the budgets that evicting p counts against. As in kube-scheduler, a preemption victim counts
+// against none if it has no labels, and never against a budget with an empty selector.
 func (e *Engine) BudgetsFor(p *Pod, victim bool) []*Budget {
 	all := e.matchingBudgets(p.Labels)
 	idle := func(b *Budget) bool {
@@ -83,8 +84,8 @@ func (e *Engine) matchingBudgets(ls *LabelSet) []*Budget {
 	return ls.budgets
 }
 
-// findBudgetViolations reports for each pod whether it would violate a budget if all were evicted in order. It returns nil
-// if there are no budgets.
+// findBudgetViolations reports for each pod whether it would violate a budget if all were evicted in order. It returns
+// nil if there are no budgets.
 func (e *Engine) findBudgetViolations(pods []*Pod) []bool {
 	if len(e.budgets) == 0 {
 		return nil

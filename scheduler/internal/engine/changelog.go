@@ -5,8 +5,9 @@ import (
 	"slices"
 )
 
-// The change log lists the slots of changed nodes, in order. Every cache (equivalence classes, the best-fit index, topology
-// states, preemption caches) keeps a cursor into it and catches up when it is next used. It only invalidates; it cannot undo.
+// The change log lists the slots of changed nodes, in order. Every cache (equivalence classes, the best-fit index,
+// topology states, preemption caches) keeps a cursor into it and catches up when it is next used. It only invalidates;
+// it cannot undo.
 
 // logEnd returns the position after the last entry of the change log.
 func (e *Engine) logEnd() int { return e.logStart + len(e.changeLog) }

@@ -5,12 +5,12 @@ import (
 	"math/bits"
 )
 
-// equivalenceClass caches node scores for pods that fit the same nodes equally well (Verma et al., Borg, EuroSys 2015). The
-// nodes are in winner trees with the best node at the root. Each use rescores only the nodes that the change log has named
-// since the last use.
+// equivalenceClass caches node scores for pods that fit the same nodes equally well (Verma et al., Borg, EuroSys 2015).
+// The nodes are in winner trees with the best node at the root. Each use rescores only the nodes that the change log
+// has named since the last use.
 //
-// If inter-pod constraints apply to domains of several nodes, such as zones, each combination of domains gets its own tree,
-// a cell. A zone can then become feasible or infeasible without rescoring its nodes.
+// If inter-pod constraints apply to domains of several nodes, such as zones, each combination of domains gets its own
+// tree, a cell. A zone can then become feasible or infeasible without rescoring its nodes.
 type equivalenceClass struct {
 	topologyState
 	key      string
@@ -69,7 +69,8 @@ func (e *Engine) classFor(tmpl Template) *equivalenceClass {
 		e.classes[key] = c
 		e.buildClass(c)
 	case c.cursor < e.logStart || e.logEnd()-c.cursor > len(e.slots) || len(c.score) < len(e.slots) ||
-		len(c.counts) > 0 && c.layoutGeneration != e.layoutGeneration || len(tmpl.Spec.Volumes) > 0: // volumes depend on pods on other nodes
+		len(c.counts) > 0 && c.layoutGeneration != e.layoutGeneration || len(tmpl.Spec.Volumes) > 0:
+		// Volumes depend on pods on other nodes.
 		c.Template = tmpl
 		e.buildClass(c)
 	default:
@@ -113,10 +114,11 @@ func (e *Engine) classKey(tmpl Template) string {
 	return ls.classKey
 }
 
-// ClassOf returns the key of a template's equivalence class, valid until AntiAffinityEpoch changes. It also reports whether
-// feasibility depends on other pods, through constraints or volumes.
+// ClassOf returns the key of a template's equivalence class, valid until AntiAffinityEpoch changes. It also reports
+// whether feasibility depends on other pods, through constraints or volumes.
 func (e *Engine) ClassOf(tmpl Template) (key string, related bool) {
-	return e.classKey(tmpl), len(tmpl.Spec.constraints)+len(tmpl.Spec.Volumes) > 0 || e.antiAffinityTerms > 0 && len(e.matchingAntiAffinity(tmpl.Labels)) > 0
+	return e.classKey(tmpl), len(tmpl.Spec.constraints)+len(tmpl.Spec.Volumes) > 0 ||
+		e.antiAffinityTerms > 0 && len(e.matchingAntiAffinity(tmpl.Labels)) > 0
 }
 
 // AntiAffinityEpoch changes whenever the anti-affinity terms that match some pod may have changed.
@@ -126,7 +128,10 @@ func (e *Engine) buildClass(c *equivalenceClass) {
 	n := len(e.slots)
 	size := 1 << bits.Len(uint(max(n-1, 0)))
 	c.summary = nil
-	c.penalty, c.score, c.positions, c.layoutGeneration = make([]int32, size), make([]int64, size), nil, e.layoutGeneration
+	c.penalty = make([]int32, size)
+	c.score = make([]int64, size)
+	c.positions = nil
+	c.layoutGeneration = e.layoutGeneration
 	for i := range c.penalty {
 		c.penalty[i], c.score[i] = penaltyUnknown, infeasible
 	}
@@ -240,7 +245,8 @@ func (e *Engine) updateClass(c *equivalenceClass) {
 			}
 			continue
 		}
-		if v == c.score[i] && !staticChanged { // after a static change the slot may hold another node, which ties differently
+		if v == c.score[i] && !staticChanged {
+			// After a static change the slot may hold another node, which ties differently.
 			continue
 		}
 		c.score[i] = v

@@ -7,8 +7,8 @@ import (
 )
 
 // Inter-pod constraints (affinity, anti-affinity, topology spread) depend on how many matching pods each node has. A
-// podCounter maintains these numbers, and is shared by all specs with the same terms. domainCounts adds them up by topology
-// domain.
+// podCounter maintains these numbers, and is shared by all specs with the same terms. domainCounts adds them up by
+// topology domain.
 
 // PodMatcher selects pods by labels and namespace.
 type PodMatcher struct {
@@ -63,7 +63,10 @@ func (e *Engine) AddSpread(sp *Spec, namespace, topology string, t *SpreadConstr
 		b.kind = softSpread
 	}
 	if !t.Selector.Empty() { // an empty selector counts only the incoming pod, as in kube-scheduler 1.37
-		b.counter = e.internCounter(podCounter{skipTerminating: true, matchers: []PodMatcher{{t.Selector, []string{namespace}, nil}}})
+		b.counter = e.internCounter(podCounter{
+			skipTerminating: true,
+			matchers:        []PodMatcher{{t.Selector, []string{namespace}, nil}},
+		})
 	}
 	e.addConstraint(sp, b, topology)
 }
@@ -79,15 +82,26 @@ func (e *Engine) AddAffinity(sp *Spec, match []PodMatcher, topologies []string) 
 
 // AddAntiAffinity adds required pod anti-affinity to sp. It applies in both directions.
 func (e *Engine) AddAntiAffinity(sp *Spec, m PodMatcher, topology string) {
-	e.addConstraint(sp, podConstraint{kind: requiredAntiAffinity, counter: e.internCounter(podCounter{matchers: []PodMatcher{m}})}, topology)
-	sp.ownerCounters = append(sp.ownerCounters, e.internCounter(podCounter{matchers: []PodMatcher{m}, countsOwners: true,
-		topology: e.topologyID(topology), topologyKey: topology}))
+	e.addConstraint(sp, podConstraint{
+		kind:    requiredAntiAffinity,
+		counter: e.internCounter(podCounter{matchers: []PodMatcher{m}}),
+	}, topology)
+	sp.ownerCounters = append(sp.ownerCounters, e.internCounter(podCounter{
+		matchers:     []PodMatcher{m},
+		countsOwners: true,
+		topology:     e.topologyID(topology),
+		topologyKey:  topology,
+	}))
 }
 
-// AddPreferredAffinity penalizes, by weight, the domains that have no matching pod. A negative weight penalizes those that
-// have one.
+// AddPreferredAffinity penalizes, by weight, the domains that have no matching pod. A negative weight penalizes those
+// that have one.
 func (e *Engine) AddPreferredAffinity(sp *Spec, m PodMatcher, topology string, weight int32) {
-	e.addConstraint(sp, podConstraint{kind: preferredAffinity, weight: int64(weight), counter: e.internCounter(podCounter{matchers: []PodMatcher{m}})}, topology)
+	e.addConstraint(sp, podConstraint{
+		kind:    preferredAffinity,
+		weight:  int64(weight),
+		counter: e.internCounter(podCounter{matchers: []PodMatcher{m}}),
+	}, topology)
 }
 
 func (e *Engine) addConstraint(sp *Spec, b podConstraint, key string) {

@@ -78,7 +78,8 @@ func (e *Engine) matchesAllTerms(c *podCounter, ls *LabelSet) bool {
 }
 
 func (e *Engine) matchesTerm(m *PodMatcher, ls *LabelSet) bool {
-	in := slices.Contains(m.Namespaces, ls.Namespace) || m.NamespaceSelector != nil && m.NamespaceSelector.Matches(e.effectiveNamespaceLabels(ls.Namespace))
+	in := slices.Contains(m.Namespaces, ls.Namespace) ||
+		m.NamespaceSelector != nil && m.NamespaceSelector.Matches(e.effectiveNamespaceLabels(ls.Namespace))
 	return in && m.Selector.Matches(ls.Labels)
 }
 
@@ -144,8 +145,8 @@ func (n *Node) addPodCount(c, delta int32) {
 	}
 }
 
-// SetNamespaceLabels sets a namespace's labels, or removes them if labels is nil, and recounts its pods. It returns the old
-// labels.
+// SetNamespaceLabels sets a namespace's labels, or removes them if labels is nil, and recounts its pods. It returns the
+// old labels.
 func (e *Engine) SetNamespaceLabels(name string, labels clusterparts.Labels) (old clusterparts.Labels) {
 	old = e.namespaces[name]
 	recount := func(delta int32) {

@@ -30,7 +30,9 @@ func (n *Node) deviceByID(resource, id int32) *sharedDevice {
 // tightestDevice returns the fullest shared device that fits the share, or nil.
 func (n *Node) tightestDevice(sh Share) (best *sharedDevice) {
 	for i := range n.devices {
-		if p := &n.devices[i]; p.resource == sh.Resource && p.free >= sh.Milli && (best == nil || p.free < best.free || p.free == best.free && p.id < best.id) {
+		p := &n.devices[i]
+		if p.resource == sh.Resource && p.free >= sh.Milli &&
+			(best == nil || p.free < best.free || p.free == best.free && p.id < best.id) {
 			best = p
 		}
 	}
@@ -98,8 +100,8 @@ func (n *Node) accountShare(sh Share, id, delta int32) {
 	}
 }
 
-// shareFits reports whether the node has room for the spec's share in addition to its whole devices. No share fits on a node
-// whose devices are overcommitted.
+// shareFits reports whether the node has room for the spec's share in addition to its whole devices. No share fits on a
+// node whose devices are overcommitted.
 func (n *Node) shareFits(sp *Spec, free int64) bool {
 	free -= sp.RequestFor(int(sp.Share.Resource))
 	return free > 0 || free == 0 && n.tightestDevice(sp.Share) != nil

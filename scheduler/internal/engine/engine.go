@@ -1,9 +1,10 @@
-// Package engine filters and scores nodes incrementally. It stores free resources in columns, interns the specs of identical
-// pods, and caches node scores for each equivalence class of pods. The caches catch up from a log of changed nodes.
+// Package engine filters and scores nodes incrementally. It stores free resources in columns, interns the specs of
+// identical pods, and caches node scores for each equivalence class of pods. The caches catch up from a log of changed
+// nodes.
 //
-// The engine handles resources, host ports and inter-pod constraints. The caller supplies the filters that do not depend on
-// a node's pods (labels, taints) as a [StaticFilter], and owns the set of pods. Methods named Account… take a delta: 1
-// applies the change and -1 reverses it.
+// The engine handles resources, host ports and inter-pod constraints. The caller supplies the filters that do not
+// depend on a node's pods (labels, taints) as a [StaticFilter], and owns the set of pods. Methods named Account… take a
+// delta: 1 applies the change and -1 reverses it.
 //
 // The engine does no I/O and is not safe for concurrent use.
 package engine
@@ -40,8 +41,9 @@ const resourcePods = "pods"
 
 // Events collects the changes that may make a pending pod schedulable. The caller clears it.
 type Events struct {
-	ImprovedNodes  map[string]struct{} // nodes that were added or updated, or on which something was freed
-	ClusterChanged bool                // something changed that can affect other nodes: counted pods, quotas, gangs, volumes
+	ImprovedNodes map[string]struct{} // nodes that were added or updated, or on which something was freed
+	// Something changed that can affect other nodes: counted pods, quotas, gangs, volumes.
+	ClusterChanged bool
 }
 
 // Engine holds the nodes and the caches over them. Create it with New.
@@ -71,7 +73,8 @@ type Engine struct {
 	antiAffinityEpoch uint64 // see AntiAffinityEpoch
 	topologies        []topology
 
-	// Each known node has a slot, which indexes the columns below. refreshDerivedState updates the lazily computed ones.
+	// Each known node has a slot, which indexes the columns below. refreshDerivedState updates the lazily computed
+	// ones.
 	slots            []*Node // nil: the slot is free
 	freeSlots        []int32
 	bestFitScore     []int64   // by slot: normalized sum of the free resources
@@ -154,7 +157,8 @@ func (e *Engine) ResourceID(name string) int {
 	if !ok {
 		d = len(e.resourceNames)
 		e.resourceIDs[name] = d
-		e.resourceNames, e.sizeHistogram, e.scaleBits = append(e.resourceNames, name), append(e.sizeHistogram, [65]int32{}), append(e.scaleBits, 0)
+		e.resourceNames, e.sizeHistogram, e.scaleBits =
+			append(e.resourceNames, name), append(e.sizeHistogram, [65]int32{}), append(e.scaleBits, 0)
 		e.free = append(e.free, make([]int64, len(e.slots)))
 	}
 	return d

@@ -96,8 +96,8 @@ type FilterSummary struct {
 	cursor     int       // position in the change log
 }
 
-// SummarizeFilters runs the filters on all nodes, incrementally if it can. Later calls do not change the result's exported
-// fields.
+// SummarizeFilters runs the filters on all nodes, incrementally if it can. Later calls do not change the result's
+// exported fields.
 func (e *Engine) SummarizeFilters(tmpl Template) *FilterSummary {
 	c := e.classFor(tmpl)
 	now := e.logEnd()
@@ -105,10 +105,19 @@ func (e *Engine) SummarizeFilters(tmpl Template) *FilterSummary {
 	if old != nil && old.cursor == now && len(tmpl.Spec.Volumes) == 0 {
 		return old
 	}
-	n := &FilterSummary{Class: c.key, DependsOnPods: len(c.counts) > 0 || len(tmpl.Spec.Volumes) > 0, Refused: map[Refusal]int{}, cursor: now}
+	n := &FilterSummary{
+		Class:         c.key,
+		DependsOnPods: len(c.counts) > 0 || len(tmpl.Spec.Volumes) > 0,
+		Refused:       map[Refusal]int{},
+		cursor:        now,
+	}
 	c.summary = n
-	if old == nil || n.DependsOnPods || old.cursor < e.logStart || now-old.cursor > len(e.slots) || len(old.slotReason) != len(e.slots) {
-		n.reasonIDs, n.reasons, n.nodeCounts, n.slotReason = map[Refusal]int32{{}: 0}, []Refusal{{}}, []int{0}, make([]int32, len(e.slots))
+	if old == nil || n.DependsOnPods || old.cursor < e.logStart || now-old.cursor > len(e.slots) ||
+		len(old.slotReason) != len(e.slots) {
+		n.reasonIDs = map[Refusal]int32{{}: 0}
+		n.reasons = []Refusal{{}}
+		n.nodeCounts = []int{0}
+		n.slotReason = make([]int32, len(e.slots))
 		for i := range e.slots {
 			n.slotReason[i] = -1
 			e.updateSummaryForSlot(c, n, i)
@@ -183,7 +192,10 @@ func (e *Engine) FilterFailures(tmpl Template, n *Node) (all []FilterFailure) {
 		}
 	}
 	if sh := sp.Share; sh.Milli > 0 && !n.shareFits(sp, n.Free(int(sh.Resource))) {
-		o := FilterFailure{Refusal: Refusal{FilterResources, sharePrefix + e.resourceNames[sh.Resource]}, Need: int64(sh.Milli)}
+		o := FilterFailure{
+			Refusal: Refusal{FilterResources, sharePrefix + e.resourceNames[sh.Resource]},
+			Need:    int64(sh.Milli),
+		}
 		if l := n.freeShares(int(sh.Resource)); len(l) > 0 {
 			o.Have = int64(l[0])
 		}
@@ -197,7 +209,8 @@ func (e *Engine) FilterFailures(tmpl Template, n *Node) (all []FilterFailure) {
 	c := e.classFor(tmpl)
 	for i := range c.counts {
 		r := &c.counts[i]
-		if _, ok := r.checkDomain(&c.topologyState, n.domains[r.topology]); !ok || len(n.nominated) > 0 && !r.allowsWithNominated(&c.topologyState, n) {
+		_, ok := r.checkDomain(&c.topologyState, n.domains[r.topology])
+		if !ok || len(n.nominated) > 0 && !r.allowsWithNominated(&c.topologyState, n) {
 			all = append(all, FilterFailure{Refusal: r.toRefusal()})
 		}
 	}

@@ -5,9 +5,11 @@ import (
 	"slices"
 )
 
-// CandidateDomains groups the nodes by the value of a label and returns up to limit groups, tightest first, that may fit the
-// wanted number of pods of each spec. If among is not empty, only its values are considered.
-func (e *Engine) CandidateDomains(label string, wanted map[*Spec]int64, among map[string]bool, limit int) (all [][]*Node) {
+// CandidateDomains groups the nodes by the value of a label and returns up to limit groups, tightest first, that may
+// fit the wanted number of pods of each spec. If among is not empty, only its values are considered.
+func (e *Engine) CandidateDomains(
+	label string, wanted map[*Spec]int64, among map[string]bool, limit int,
+) (all [][]*Node) {
 	type domain struct {
 		nodes []*Node
 		room  map[*Spec]int64
@@ -46,8 +48,8 @@ func (e *Engine) CandidateDomains(label string, wanted map[*Spec]int64, among ma
 	return all
 }
 
-// CountFeasibleNodes returns a sort key for each spec of the pods: its number of feasible nodes, plus one. With a single
-// spec, or too many, nothing is counted and all keys are 0.
+// CountFeasibleNodes returns a sort key for each spec of the pods: its number of feasible nodes, plus one. With a
+// single spec, or too many, nothing is counted and all keys are 0.
 func (e *Engine) CountFeasibleNodes(pods []*Pod) map[*Spec]int {
 	const maxSpecs = 32
 	choices := map[*Spec]int{}

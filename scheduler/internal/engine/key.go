@@ -7,7 +7,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// KeyBuilder encodes a sequence of fields into an unambiguous map key. Its loops are not inlined into the long lists of calls.
+// KeyBuilder encodes a sequence of fields into an unambiguous map key. Its loops are not inlined into the long lists of
+// calls.
 type KeyBuilder []byte
 
 // AddStrings appends length-prefixed strings.

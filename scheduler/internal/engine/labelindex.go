@@ -6,8 +6,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// scopedLabel is a label within a namespace. A counter is filed under one that it requires, so that a new workload is not compared
-// with all others. Every label set has the zero value.
+// scopedLabel is a label within a namespace. A counter is filed under one that it requires, so that a new workload is
+// not compared with all others. Every label set has the zero value.
 type scopedLabel struct{ namespace, key, value string }
 
 // labelUsers are the label sets that have a label, and the counters that are filed under it.
@@ -45,7 +45,8 @@ func (e *Engine) rarestLabel(c *podCounter) (rarest scopedLabel) {
 	}
 	for _, m := range c.matchers {
 		for _, r := range m.Selector.Requirements() {
-			if len(m.Namespaces) == 1 && m.NamespaceSelector == nil && r.Operator == clusterparts.OpIn && len(r.Values) == 1 {
+			if len(m.Namespaces) == 1 && m.NamespaceSelector == nil && r.Operator == clusterparts.OpIn &&
+				len(r.Values) == 1 {
 				if label := (scopedLabel{m.Namespaces[0], r.Key, r.Values[0]}); count(label) <= count(rarest) {
 					rarest = label
 				}

@@ -63,7 +63,9 @@ func growAmounts(l []int64, d int) []int64 {
 }
 
 // SetNode adds or replaces a node; its pods stay. softTainted means that it has a PreferNoSchedule taint.
-func (e *Engine) SetNode(name string, static StaticFilter, labels clusterparts.Labels, allocatable map[string]int64, softTainted bool) {
+func (e *Engine) SetNode(
+	name string, static StaticFilter, labels clusterparts.Labels, allocatable map[string]int64, softTainted bool,
+) {
 	n := e.nodes[name]
 	if n == nil {
 		n = &Node{Name: name, slot: -1}
@@ -94,7 +96,8 @@ func (e *Engine) assignSlot(n *Node) {
 		n.slot, e.freeSlots = int(e.freeSlots[k-1]), e.freeSlots[:k-1]
 	} else {
 		n.slot = len(e.slots)
-		e.slots, e.lastChange, e.nameRank, e.bestFitScore = append(e.slots, nil), append(e.lastChange, 0), append(e.nameRank, 0), append(e.bestFitScore, 0)
+		e.slots, e.lastChange, e.nameRank, e.bestFitScore =
+			append(e.slots, nil), append(e.lastChange, 0), append(e.nameRank, 0), append(e.bestFitScore, 0)
 		for d := range e.free {
 			e.free[d] = append(e.free[d], 0)
 		}

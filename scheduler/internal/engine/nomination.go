@@ -26,18 +26,19 @@ func (e *Engine) AccountNomination(p *Pod, delta int32) {
 	e.dropUnusedNode(n)
 }
 
-// FilterNodeForPod is FilterNode for one specific pod, which may use the resources reserved for itself and for nominated
-// pods of lower priority.
+// FilterNodeForPod is FilterNode for one specific pod, which may use the resources reserved for itself and for
+// nominated pods of lower priority.
 func (e *Engine) FilterNodeForPod(p *Pod, n *Node) (r Refusal) {
 	e.withoutLowerNominations(p, n, func() { r = e.FilterNode(p.Template, n) })
 	return r
 }
 
-// FitsPlacement reports whether the pod fits on the node, and its share on the device. Device 0 stands for any: the pod asked for no
-// share when it was planned.
+// FitsPlacement reports whether the pod fits on the node, and its share on the device. Device 0 stands for any: the pod
+// asked for no share when it was planned.
 func (e *Engine) FitsPlacement(p *Pod, n *Node, device int32) (ok bool) {
 	e.withoutLowerNominations(p, n, func() {
-		ok = e.FilterNode(p.Template, n) == Refusal{} && (p.Spec.Share.Milli == 0 || device == 0 || n.deviceFits(p.Spec, device))
+		ok = e.FilterNode(p.Template, n) == Refusal{} &&
+			(p.Spec.Share.Milli == 0 || device == 0 || n.deviceFits(p.Spec, device))
 	})
 	return ok
 }
@@ -58,7 +59,8 @@ func (e *Engine) withoutLowerNominations(p *Pod, n *Node, f func()) {
 	}
 }
 
-// IsWaitingForVictims reports whether p will fit on its nominated node once the terminating pods of lower priority are gone.
+// IsWaitingForVictims reports whether p will fit on its nominated node once the terminating pods of lower priority are
+// gone.
 func (e *Engine) IsWaitingForVictims(p *Pod) bool {
 	n := e.nodes[p.Nominated]
 	if n == nil || !n.Known {

@@ -6,9 +6,9 @@ import (
 	"math/rand/v2"
 )
 
-// The weights of the model were tuned on variations of one trace (more shares, more multi-GPU jobs, more pods without a GPU,
-// pods that require a GPU model), once and not for each trace. Without prices, nodes that a third of the pods required went
-// to other pods (90.8 instead of 95.8 % allocated at full load), and eight-GPU jobs starved.
+// The weights of the model were tuned on variations of one trace (more shares, more multi-GPU jobs, more pods without a
+// GPU, pods that require a GPU model), once and not for each trace. Without prices, nodes that a third of the pods
+// required went to other pods (90.8 instead of 95.8 % allocated at full load), and eight-GPU jobs starved.
 const (
 	fillWeight    = 4
 	nodeTypePrice = 4
@@ -104,7 +104,8 @@ func (f nodeRemainder) afterPlacing(d *packingRequest, deviceFree int16) nodeRem
 	return f
 }
 
-// placeTightest places a request on the fullest device that fits, if there is one. The caller has checked CPU and memory.
+// placeTightest places a request on the fullest device that fits, if there is one. The caller has checked CPU and
+// memory.
 func (f *nodeRemainder) placeTightest(d *packingRequest) bool {
 	if f.Devices < d.Devices {
 		return false
@@ -133,8 +134,8 @@ func (f *nodeRemainder) placeTightest(d *packingRequest) bool {
 	return true
 }
 
-// sizeGroups is the number of request sizes that are priced: any amount, one whole device, two, up to four, up to eight, and
-// more.
+// sizeGroups is the number of request sizes that are priced: any amount, one whole device, two, up to four, up to
+// eight, and more.
 const sizeGroups = 6
 
 func sizeGroupOf(devices int16) int { return 1 + min(bits.Len16(uint16(devices-1)), sizeGroups-2) }
@@ -148,9 +149,9 @@ type remainderValue struct {
 	Usable perSizeGroup
 }
 
-// packingModel values the remainder of a node by how useful it would be to future pods, assuming that they resemble past
-// ones. It considers CPU, memory and one device resource (GPUs), whose allocation it maximizes. The cost of a placement has
-// three terms, all in thousandths of a device.
+// packingModel values the remainder of a node by how useful it would be to future pods, assuming that they resemble
+// past ones. It considers CPU, memory and one device resource (GPUs), whose allocation it maximizes. The cost of a
+// placement has three terms, all in thousandths of a device.
 //
 // Fragmentation is the idle amount that an average pod could not use (Weng et al., Beware of Fragmentation, USENIX ATC
 // 2023).
@@ -158,8 +159,8 @@ type remainderValue struct {
 // Expected idle is the amount that stays idle once the node has been filled, averaged over a few simulated arrival
 // sequences.
 //
-// Prices make something that certain pods require, a node type or several whole devices on one node, expensive as it becomes
-// scarce. sizePrices does the same for nodes that large requests fit on.
+// Prices make something that certain pods require, a node type or several whole devices on one node, expensive as it
+// becomes scarce. sizePrices does the same for nodes that large requests fit on.
 type packingModel struct {
 	fragmentationOnly bool
 	pods              []workloadEntry
@@ -179,7 +180,11 @@ type packingModel struct {
 
 // newPackingModel trains a model on a workload whose node sets are numbered from 0 to sets-1.
 func newPackingModel(pods []workloadEntry, sets int, fragmentationOnly bool) *packingModel {
-	m := &packingModel{fragmentationOnly: fragmentationOnly, cache: map[nodeRemainder]remainderValue{}, demand: make([][sizeGroups]float64, sets)}
+	m := &packingModel{
+		fragmentationOnly: fragmentationOnly,
+		cache:             map[nodeRemainder]remainderValue{},
+		demand:            make([][sizeGroups]float64, sets),
+	}
 	count, asked := 0, 0.0
 	for i := range pods {
 		count += pods[i].Count
@@ -226,7 +231,8 @@ func newPackingModel(pods []workloadEntry, sets int, fragmentationOnly bool) *pa
 
 // addNodeType registers a node type and returns its ID. allowed is nonzero for each node set that includes the type.
 func (m *packingModel) addNodeType(allowed []byte) int16 {
-	m.allowed, m.supply, m.price = append(m.allowed, allowed), append(m.supply, [sizeGroups]float64{}), append(m.price, perSizeGroup{})
+	m.allowed, m.supply, m.price = append(m.allowed, allowed), append(m.supply, [sizeGroups]float64{}), append(m.price,
+		perSizeGroup{})
 	return int16(len(m.allowed) - 1)
 }
 
@@ -306,7 +312,8 @@ func (m *packingModel) expectedIdle(f *nodeRemainder) float32 {
 
 // isExhausted reports whether no pod of the workload could use a device of this remainder.
 func (m *packingModel) isExhausted(f *nodeRemainder) bool {
-	return f.CPU < m.minRequest.CPU || f.Memory < m.minRequest.Memory || f.Devices == 0 && f.Shares[0] < m.minRequest.Share
+	return f.CPU < m.minRequest.CPU || f.Memory < m.minRequest.Memory ||
+		f.Devices == 0 && f.Shares[0] < m.minRequest.Share
 }
 
 // addSupply adds a node's remainder to the cluster's supply (delta 1) or removes it (delta -1).

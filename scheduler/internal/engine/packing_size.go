@@ -21,10 +21,10 @@ const (
 	anyNodeSet = -1
 )
 
-// sizePrices keeps nodes free for large requests, those that need most of a node. Like a node selector, such a request fits
-// only some nodes, and these become expensive as they become scarce. Unlike a label, a node's size is lost to the first
-// small pod, and large requests are too rare for their average to predict them. So the price follows an upper bound of the
-// demand, and the largest idle nodes are priced even if no pod has needed them yet.
+// sizePrices keeps nodes free for large requests, those that need most of a node. Like a node selector, such a request
+// fits only some nodes, and these become expensive as they become scarce. Unlike a label, a node's size is lost to the
+// first small pod, and large requests are too rare for their average to predict them. So the price follows an upper
+// bound of the demand, and the largest idle nodes are priced even if no pod has needed them yet.
 type sizePrices struct {
 	requests []largeRequest
 	fitting  []largeRequestSet // by slot
@@ -81,7 +81,9 @@ func unseenRequests(nodes []packedNode) (unseen []largeRequest) {
 		largest := slices.MaxFunc(idle, func(a, b nodeRemainder) int {
 			return cmp.Or(cmp.Compare(a.Devices, b.Devices), cmp.Compare(a.CPU, b.CPU), cmp.Compare(a.Memory, b.Memory))
 		})
-		unseen = append(unseen, largeRequest{workloadEntry: workloadEntry{packingRequest: largest.nearlyWholeRequest()}})
+		unseen = append(unseen, largeRequest{
+			workloadEntry: workloadEntry{packingRequest: largest.nearlyWholeRequest()},
+		})
 		idle = slices.DeleteFunc(idle, func(f nodeRemainder) bool {
 			d := f.nearlyWholeRequest()
 			return largest.fitsRequest(&d)
@@ -92,11 +94,16 @@ func unseenRequests(nodes []packedNode) (unseen []largeRequest) {
 
 // nearlyWholeRequest leaves 3 percent of CPU and memory, because machines of one kind differ a little.
 func (f *nodeRemainder) nearlyWholeRequest() packingRequest {
-	return packingRequest{CPU: f.CPU - f.CPU/32, Memory: f.Memory - f.Memory/32, Devices: f.Devices, NodeSet: anyNodeSet}
+	return packingRequest{
+		CPU:     f.CPU - f.CPU/32,
+		Memory:  f.Memory - f.Memory/32,
+		Devices: f.Devices,
+		NodeSet: anyNodeSet,
+	}
 }
 
-// largeRequestsOf returns the requests for whole devices that fit only once on most of the nodes that are large enough, those
-// with the most devices first.
+// largeRequestsOf returns the requests for whole devices that fit only once on most of the nodes that are large enough,
+// those with the most devices first.
 func largeRequestsOf(m *packingModel, nodes []packedNode) (large []largeRequest) {
 	sizes := map[nodeRemainder]int{}
 	for i := range nodes {
@@ -129,7 +136,9 @@ func (s *sizePrices) updateSupply(m *packingModel, slot int, f *nodeRemainder) {
 	}
 	s.fitting[slot] = 0
 	for i := range s.requests {
-		if r := &s.requests[i]; f.fitsRequest(&r.packingRequest) && (r.NodeSet == anyNodeSet || m.allowsNodeType(r.NodeSet, int(f.NodeType))) {
+		r := &s.requests[i]
+		if f.fitsRequest(&r.packingRequest) &&
+			(r.NodeSet == anyNodeSet || m.allowsNodeType(r.NodeSet, int(f.NodeType))) {
 			s.fitting[slot] |= 1 << i
 			r.nodes++
 		}
@@ -150,8 +159,8 @@ func (s *sizePrices) updatePrices(m *packingModel) {
 
 func poissonUpperBound(mean float64) float64 { return mean + demandDeviations*math.Sqrt(mean) }
 
-// displacementCost returns the prices of the requests that no longer fit on the node in a slot, with remainder f, once d is
-// placed there. deviceFree is as for afterPlacing.
+// displacementCost returns the prices of the requests that no longer fit on the node in a slot, with remainder f, once
+// d is placed there. deviceFree is as for afterPlacing.
 func (s *sizePrices) displacementCost(slot int, f *nodeRemainder, d *packingRequest, deviceFree int16) (cost float32) {
 	if s.fitting[slot] == 0 {
 		return 0

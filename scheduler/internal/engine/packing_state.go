@@ -9,8 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
-// packingState connects the engine to a packingModel. It records the arriving pods, from which the model is trained, and
-// what the model knows of each node.
+// packingState connects the engine to a packingModel. It records the arriving pods, from which the model is trained,
+// and what the model knows of each node.
 type packingState struct {
 	cpu, memory, device int // resource IDs
 
@@ -69,7 +69,11 @@ func clampToInt32(n int64) int32 { return int32(min(max(n, 0), math.MaxInt32)) }
 
 func (e *Engine) packingRequestOf(sp *Spec) packingRequest {
 	ps := e.packing
-	d := packingRequest{CPU: clampToInt32(sp.RequestFor(ps.cpu)), Memory: clampToInt32(sp.RequestFor(ps.memory) >> 20), Devices: int16(min(sp.RequestFor(ps.device), 1<<14))}
+	d := packingRequest{
+		CPU:     clampToInt32(sp.RequestFor(ps.cpu)),
+		Memory:  clampToInt32(sp.RequestFor(ps.memory) >> 20),
+		Devices: int16(min(sp.RequestFor(ps.device), 1<<14)),
+	}
 	if int(sp.Share.Resource) == ps.device {
 		d.Share = int16(sp.Share.Milli)
 	}
@@ -95,7 +99,8 @@ func (e *Engine) maybeRetrainModel() {
 		arrivals = append(arrivals, countedArrival{a, n})
 	}
 	sorting.Func(arrivals, func(a, b countedArrival) int {
-		return cmp.Or(cmp.Compare(b.n, a.n), cmp.Compare(a.CPU, b.CPU), cmp.Compare(a.Memory, b.Memory), cmp.Compare(a.Devices, b.Devices),
+		return cmp.Or(cmp.Compare(b.n, a.n), cmp.Compare(a.CPU, b.CPU), cmp.Compare(a.Memory, b.Memory),
+			cmp.Compare(a.Devices, b.Devices),
 			cmp.Compare(a.Share, b.Share), cmp.Compare(a.staticKey, b.staticKey))
 	})
 	arrivals = arrivals[:min(len(arrivals), 512)]
@@ -194,7 +199,11 @@ func (ps *packingState) updateSizePrices() {
 }
 
 func (ps *packingState) remainderFromAmounts(amountOf func(resource int) int64) nodeRemainder {
-	return nodeRemainder{CPU: clampToInt32(amountOf(ps.cpu)), Memory: clampToInt32(amountOf(ps.memory) >> 20), Devices: int16(min(max(amountOf(ps.device), 0), 1<<14))}
+	return nodeRemainder{
+		CPU:     clampToInt32(amountOf(ps.cpu)),
+		Memory:  clampToInt32(amountOf(ps.memory) >> 20),
+		Devices: int16(min(max(amountOf(ps.device), 0), 1<<14)),
+	}
 }
 
 func (e *Engine) remainderOf(i int) (f nodeRemainder) {

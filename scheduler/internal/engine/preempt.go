@@ -7,8 +7,8 @@ import (
 	"slices"
 )
 
-// preemptionCost ranks the candidate nodes for preemption. Fields are compared in order, as in kube-scheduler 1.37; lower is
-// better.
+// preemptionCost ranks the candidate nodes for preemption. Fields are compared in order, as in kube-scheduler 1.37;
+// lower is better.
 type preemptionCost struct {
 	violations    int32 // victims whose eviction violates a budget
 	maxPriority   int32 // among the victims
@@ -22,12 +22,13 @@ func (a *preemptionCost) compare(b *preemptionCost) int {
 	if a.maxPriority != b.maxPriority && a.violations == b.violations {
 		return cmp.Compare(a.maxPriority, b.maxPriority)
 	}
-	return cmp.Or(cmp.Compare(a.violations, b.violations), cmp.Compare(a.maxPriority, b.maxPriority), cmp.Compare(a.prioritySum, b.prioritySum),
+	return cmp.Or(cmp.Compare(a.violations, b.violations), cmp.Compare(a.maxPriority, b.maxPriority),
+		cmp.Compare(a.prioritySum, b.prioritySum),
 		cmp.Compare(a.victims, b.victims), cmp.Compare(b.earliestStart, a.earliestStart))
 }
 
-// preemptionCache holds each node's preemption cost for preemptors with one FitKey and priority. Like an equivalenceClass,
-// it is a winner tree that catches up from the change log.
+// preemptionCache holds each node's preemption cost for preemptors with one FitKey and priority. Like an
+// equivalenceClass, it is a winner tree that catches up from the change log.
 type preemptionCache struct {
 	template             Template
 	cursor               int
@@ -44,9 +45,9 @@ const (
 	maxDryRunCandidates = 128 // the search stops after this many successful dry runs
 )
 
-// FindPreemption returns the node on which making room for an unschedulable pod costs the least, or nil, and the victims.
-// Victims have a lower priority, and the most important pods are reprieved first. With withinBudget no budget is violated.
-// The excluded node is skipped.
+// FindPreemption returns the node on which making room for an unschedulable pod costs the least, or nil, and the
+// victims. Victims have a lower priority, and the most important pods are reprieved first. With withinBudget no budget
+// is violated. The excluded node is skipped.
 func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, excluded *Node) (*Node, []*Pod) {
 	best, least := -1, preemptionCost{}
 	consider := func(i int, p preemptionCost) {
@@ -97,8 +98,8 @@ func (e *Engine) needsDryRun(tmpl Template) bool {
 	return e.DependsOnOtherPods(tmpl) || tmpl.Spec.Share.Milli > 0 || len(tmpl.Spec.Volumes) > 0
 }
 
-// CanPreemptOn reports whether a pod would fit on a known node after preempting pods, or displacing nominations, of lower
-// priority.
+// CanPreemptOn reports whether a pod would fit on a known node after preempting pods, or displacing nominations, of
+// lower priority.
 func (e *Engine) CanPreemptOn(tmpl Template, withinBudget bool, n *Node) (ok bool) {
 	e.withoutLowerNominations(&Pod{Template: tmpl}, n, func() {
 		ok = e.FilterNode(tmpl, n) == (Refusal{})
@@ -138,7 +139,8 @@ func (e *Engine) preemptionCacheFor(tmpl Template) *preemptionCache {
 	cache.lastUsed = e.useClock
 	now := e.logEnd()
 	if cache.budgetGeneration != e.budgetGeneration || cache.disruptionGeneration != e.disruptionGeneration ||
-		cache.cursor < e.logStart || now-cache.cursor > len(e.slots) || len(cache.costs) != len(e.slots) || cache.tree == nil {
+		cache.cursor < e.logStart || now-cache.cursor > len(e.slots) || len(cache.costs) != len(e.slots) ||
+		cache.tree == nil {
 		cache.budgetGeneration, cache.disruptionGeneration = e.budgetGeneration, e.disruptionGeneration
 		cache.size = 1 << bits.Len(uint(max(len(e.slots)-1, 0)))
 		cache.costs, cache.tree = make([]preemptionCost, len(e.slots)), make([]int32, 2*cache.size)
@@ -188,7 +190,8 @@ func (cache *preemptionCache) cheaperSlot(e *Engine, a, b int32) int32 {
 	return b
 }
 
-// selectVictims returns the victims on one node and their cost. It considers only static filters, resources and host ports.
+// selectVictims returns the victims on one node and their cost. It considers only static filters, resources and host
+// ports.
 func (e *Engine) selectVictims(tmpl Template, n *Node) (victims []*Pod, cost preemptionCost) {
 	sp := tmpl.Spec
 	if e.staticResult(sp, n.slot)&PassesStatic == 0 {
@@ -305,8 +308,8 @@ func (p *Pod) startTimeOrMax() int64 {
 	return p.Started
 }
 
-// reprieveVictims tries to reprieve each pod, starting with those whose eviction would violate a budget. The rest are the
-// victims.
+// reprieveVictims tries to reprieve each pod, starting with those whose eviction would violate a budget. The rest are
+// the victims.
 func (e *Engine) reprieveVictims(lower []*Pod, reprieve func(*Pod) bool) (victims []*Pod, cost preemptionCost) {
 	protected := e.findBudgetViolations(lower)
 	cost = preemptionCost{feasible: true, maxPriority: math.MinInt32, earliestStart: math.MaxInt64}
@@ -333,8 +336,8 @@ func (e *Engine) reprieveVictims(lower []*Pod, reprieve func(*Pod) bool) (victim
 	return victims, cost
 }
 
-// AccountVictim frees a victim's resources for preemptors only. While a node has planned victims no pod is placed on it, and
-// affinity terms still see them.
+// AccountVictim frees a victim's resources for preemptors only. While a node has planned victims no pod is placed on
+// it, and affinity terms still see them.
 func (e *Engine) AccountVictim(p *Pod, n *Node, delta int32) {
 	e.accountResources(n, Allocation{p.Template, p.Device}, -delta)
 	for _, c := range p.Labels.counters {

@@ -12,8 +12,8 @@ type requestStreak struct {
 	length      int // consecutive requests with few changes between them
 }
 
-// A class's tree answers at once, but must process every change since its last use. So only frequently scheduled classes get
-// one; the others search the best-fit index.
+// A class's tree answers at once, but must process every change since its last use. So only frequently scheduled
+// classes get one; the others search the best-fit index.
 const (
 	maxStreaks       = 4096
 	fewChanges       = 64
@@ -49,7 +49,8 @@ func (e *Engine) SelectNode(tmpl Template) (*Node, int32) {
 		clear(e.streaks)
 	}
 	e.streaks[key] = a
-	if c := e.classes[key]; a.length >= minStreakForTree || c != nil && c.cursor >= e.logStart && now-c.cursor <= fewChanges {
+	c := e.classes[key]
+	if a.length >= minStreakForTree || c != nil && c.cursor >= e.logStart && now-c.cursor <= fewChanges {
 		return e.selectFromClass(tmpl)
 	}
 	i := e.searchIndex(tmpl)
@@ -98,7 +99,8 @@ func (e *Engine) SelectNodeAmong(tmpl Template, nodes []*Node) (*Node, int32) {
 	return e.nodeAndDevice(best, tmpl.Spec)
 }
 
-// NodePenalty returns a known node's penalty for unmet preferences; lower is better. ok is false if the node is infeasible.
+// NodePenalty returns a known node's penalty for unmet preferences; lower is better. ok is false if the node is
+// infeasible.
 func (e *Engine) NodePenalty(tmpl Template, n *Node) (cost int64, ok bool) {
 	c := e.classFor(tmpl)
 	v := c.score[n.slot]

@@ -16,7 +16,13 @@ type NodeSnapshot struct {
 
 // Snapshot copies the state of a known node.
 func (n *Node) Snapshot() NodeSnapshot {
-	v := NodeSnapshot{Name: n.Name, static: n.Static, free: make([]int64, len(n.allocatable)), ports: slices.Clone(n.Ports), devices: slices.Clone(n.devices)}
+	v := NodeSnapshot{
+		Name:    n.Name,
+		static:  n.Static,
+		free:    make([]int64, len(n.allocatable)),
+		ports:   slices.Clone(n.Ports),
+		devices: slices.Clone(n.devices),
+	}
 	for d := range v.free {
 		v.free[d] = n.Free(d)
 	}
@@ -25,7 +31,9 @@ func (n *Node) Snapshot() NodeSnapshot {
 
 // CountFitting returns how many pods of a spec fit on the node, ignoring inter-pod constraints and volumes.
 func (v *NodeSnapshot) CountFitting(sp *Spec) int64 {
-	if v.static.CheckStatic(sp)&PassesStatic == 0 || slices.ContainsFunc(sp.Ports, func(h HostPort) bool { return slices.ContainsFunc(v.ports, h.conflictsWith) }) {
+	if v.static.CheckStatic(sp)&PassesStatic == 0 || slices.ContainsFunc(sp.Ports, func(h HostPort) bool {
+		return slices.ContainsFunc(v.ports, h.conflictsWith)
+	}) {
 		return 0
 	}
 	n := int64(math.MaxInt32)

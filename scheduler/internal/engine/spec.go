@@ -38,7 +38,8 @@ type Spec struct {
 	ownerCounters []*podCounter // one for each of its required anti-affinity terms
 }
 
-// Request is a positive amount of a resource. A Spec's requests are sorted by resource name, except that "pods" comes last.
+// Request is a positive amount of a resource. A Spec's requests are sorted by resource name, except that "pods" comes
+// last.
 type Request struct {
 	Resource int
 	Amount   int64
@@ -162,8 +163,8 @@ func (e *Engine) assignCounters(ls *LabelSet) {
 	}
 }
 
-// IsReleased reports whether the spec or the label set has lost its last pod. The engine no longer updates such a template;
-// intern it again before use.
+// IsReleased reports whether the spec or the label set has lost its last pod. The engine no longer updates such a
+// template; intern it again before use.
 func (k Template) IsReleased() bool { return k.Spec.released || k.Labels.released }
 
 // RetainTemplate records that one more pod uses a template.

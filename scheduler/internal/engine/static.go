@@ -78,7 +78,8 @@ func (e *Engine) releaseStaticCache(sp *Spec) {
 	}
 }
 
-// StaticFilter is the caller's part of filtering and scoring a node: everything that does not depend on the node's pods.
+// StaticFilter is the caller's part of filtering and scoring a node: everything that does not depend on the node's
+// pods.
 type StaticFilter interface {
 	CheckStatic(*Spec) StaticResult // runs the static filters
 	StaticRefusals(*Spec) []Refusal // lists all static filter failures, in order

@@ -2,8 +2,8 @@ package engine
 
 import "slices"
 
-// domainCounts holds the number of matching pods in each topology domain, for one constraint. Unlike a podCounter it is not
-// shared, because the eligible nodes depend on the incoming pod.
+// domainCounts holds the number of matching pods in each topology domain, for one constraint. Unlike a podCounter it is
+// not shared, because the eligible nodes depend on the incoming pod.
 type domainCounts struct {
 	podConstraint
 	selfMatch bool // the incoming pod matches the constraint itself
@@ -62,13 +62,23 @@ func (e *Engine) buildDomainCounts(c *topologyState, size int) {
 	}
 	if e.antiAffinityTerms > 0 && !c.Spec.onlyRequests {
 		for _, o := range e.matchingAntiAffinity(c.Labels) {
-			c.counts = append(c.counts, domainCounts{podConstraint: podConstraint{kind: existingAntiAffinity, counter: o, topology: o.topology, topologyKey: o.topologyKey}})
+			c.counts = append(c.counts, domainCounts{
+				podConstraint: podConstraint{
+					kind:        existingAntiAffinity,
+					counter:     o,
+					topology:    o.topology,
+					topologyKey: o.topologyKey,
+				},
+			})
 		}
 	}
 	for j := range c.counts {
 		r := &c.counts[j]
 		domains := len(e.topologies[r.topology].ids)
-		r.slotPods, r.slotDomain, r.domainPods, r.domainNodes = make([]int32, size), make([]int32, size), make([]int32, domains), make([]int32, domains)
+		r.slotPods = make([]int32, size)
+		r.slotDomain = make([]int32, size)
+		r.domainPods = make([]int32, domains)
+		r.domainNodes = make([]int32, domains)
 		r.perNode = true
 		seen := make([]bool, domains)
 		for i := range r.slotPods {
@@ -155,7 +165,8 @@ func (r *domainCounts) isEligibleNode(e *Engine, c *topologyState, n *Node) bool
 		}
 	}
 	result := e.staticResult(c.Spec, n.slot)
-	return (r.spread.IgnoreAffinity || result&MatchesAffinity != 0) && (!r.spread.HonorTaints || result&ToleratesTaints != 0)
+	return (r.spread.IgnoreAffinity || result&MatchesAffinity != 0) &&
+		(!r.spread.HonorTaints || result&ToleratesTaints != 0)
 }
 
 // updateAggregates recomputes the global minimums and firstOfGroup.
@@ -198,7 +209,8 @@ func (r *domainCounts) computeGlobalMin() int32 {
 	return least
 }
 
-// checkDomain returns a domain's penalty and whether it allows one more pod. d is -1 for a node without the topology label.
+// checkDomain returns a domain's penalty and whether it allows one more pod. d is -1 for a node without the topology
+// label.
 func (r *domainCounts) checkDomain(c *topologyState, d int32) (cost int64, ok bool) {
 	n := int32(0)
 	if d >= 0 {
@@ -224,12 +236,13 @@ func (r *domainCounts) checkDomain(c *topologyState, d int32) (cost int64, ok bo
 	}
 }
 
-// violatedConstraint returns the first constraint that rules out a node, or nil. Nominated pods count too, but only on their
-// own node: kube-scheduler runs its filters both with and without them.
+// violatedConstraint returns the first constraint that rules out a node, or nil. Nominated pods count too, but only on
+// their own node: kube-scheduler runs its filters both with and without them.
 func (e *Engine) violatedConstraint(c *topologyState, n *Node) *domainCounts {
 	for i := range c.counts {
 		r := &c.counts[i]
-		if _, ok := r.checkDomain(c, n.domains[r.topology]); !ok || len(n.nominated) > 0 && !r.allowsWithNominated(c, n) {
+		_, ok := r.checkDomain(c, n.domains[r.topology])
+		if !ok || len(n.nominated) > 0 && !r.allowsWithNominated(c, n) {
 			return r
 		}
 	}
@@ -240,7 +253,8 @@ func (e *Engine) violatedConstraint(c *topologyState, n *Node) *domainCounts {
 func (r *domainCounts) allowsWithNominated(c *topologyState, n *Node) bool {
 	d, delta := n.domains[r.topology], int32(0)
 	for _, o := range n.nominated {
-		delta += int32(BoolToInt(slices.Contains(o.Labels.counters, r.counter) || slices.Contains(o.Spec.ownerCounters, r.counter)))
+		delta += int32(BoolToInt(slices.Contains(o.Labels.counters, r.counter) ||
+			slices.Contains(o.Spec.ownerCounters, r.counter)))
 	}
 	if delta == 0 || d < 0 || r.slotPods[n.slot] < 0 {
 		return true
@@ -267,8 +281,8 @@ func (r *domainCounts) toRefusal() Refusal {
 	}
 }
 
-// topologyStateFor returns the up-to-date topologyState of a template. Templates that differ only in their requests share
-// one.
+// topologyStateFor returns the up-to-date topologyState of a template. Templates that differ only in their requests
+// share one.
 func (e *Engine) topologyStateFor(tmpl Template) *topologyState {
 	if !e.DependsOnOtherPods(tmpl) {
 		return &e.noConstraints

@@ -2,12 +2,13 @@ package engine
 
 import "cmp"
 
-// searchUncrowded serves a pod whose only constraint is a soft spread over nodes. A node without a pod that the spread counts has no
-// penalty, so the first feasible one in the objective's order is the best, and a small workload needs no class. It returns -1 if it
-// cannot tell cheaply.
+// searchUncrowded serves a pod whose only constraint is a soft spread over nodes. A node without a pod that the spread
+// counts has no penalty, so the first feasible one in the objective's order is the best, and a small workload needs no
+// class. It returns -1 if it cannot tell cheaply.
 func (e *Engine) searchUncrowded(tmpl Template) (found int32) {
 	sp, spread, objective := tmpl.Spec, &tmpl.Spec.constraints[0], cmp.Or(tmpl.Spec.Objective, e.opts.Objective)
-	if len(sp.constraints) > 1 || spread.counter == nil || e.packing != nil || objective == CustomScore || !e.isPerNode(spread.topology) ||
+	if len(sp.constraints) > 1 || spread.counter == nil || e.packing != nil || objective == CustomScore ||
+		!e.isPerNode(spread.topology) ||
 		e.antiAffinityTerms > 0 && len(e.matchingAntiAffinity(tmpl.Labels)) > 0 {
 		return -1
 	}
@@ -46,7 +47,8 @@ func (e *Engine) walkIndex(sp *Spec, visit func(int32) (more bool)) {
 	}
 }
 
-// walkTreeOfRequests visits the slots that have room, the best first, by a class that all pods with these requests share.
+// walkTreeOfRequests visits the slots that have room, the best first, by a class that all pods with these requests
+// share.
 func (e *Engine) walkTreeOfRequests(sp *Spec, visit func(int32) (more bool)) {
 	key := make(KeyBuilder, 0, 64)
 	key.AddInts(-1) // no other FitKey begins so
@@ -54,7 +56,9 @@ func (e *Engine) walkTreeOfRequests(sp *Spec, visit func(int32) (more bool)) {
 	for _, r := range sp.Requests {
 		key.AddInts(int64(r.Resource), r.Amount)
 	}
-	c := e.classFor(Template{Spec: &Spec{FitKey: string(key), Requests: sp.Requests, Objective: sp.Objective, onlyRequests: true}})
+	c := e.classFor(Template{
+		Spec: &Spec{FitKey: string(key), Requests: sp.Requests, Objective: sp.Objective, onlyRequests: true},
+	})
 	x := &c.cells[0]
 	setLeaf := func(slot, to int32) {
 		j := x.size + int(slot)

@@ -47,7 +47,8 @@ func (e *Engine) filterVolumes(sp *Spec, n *Node) Refusal {
 		for _, o := range sp.Volumes[:i+1] {
 			more += BoolToInt(o.LimitResource == a.LimitResource && n.volumes[o.ID].users == 0)
 		}
-		if a.LimitResource > 0 && n.allocatableOf(a.LimitResource) > 0 && !n.isAttached(a.ID) && n.Free(a.LimitResource) < more {
+		if a.LimitResource > 0 && n.allocatableOf(a.LimitResource) > 0 && !n.isAttached(a.ID) &&
+			n.Free(a.LimitResource) < more {
 			return Refusal{FilterAttach, e.resourceNames[a.LimitResource]}
 		}
 	}

@@ -18,9 +18,11 @@ func ParseEither(path, v, yes, no string, l *[]manifest.Fault) bool {
 	return v == yes
 }
 
-// MergeLabelKeys adds matchLabelKeys and mismatchLabelKeys to a selector, with the values of the pod's own labels. Keys that
-// the pod lacks are ignored (KEP-3633).
-func MergeLabelKeys(s *clusterparts.Selector, own clusterparts.Labels, match, mismatch []string) *clusterparts.Selector {
+// MergeLabelKeys adds matchLabelKeys and mismatchLabelKeys to a selector, with the values of the pod's own labels. Keys
+// that the pod lacks are ignored (KEP-3633).
+func MergeLabelKeys(
+	s *clusterparts.Selector, own clusterparts.Labels, match, mismatch []string,
+) *clusterparts.Selector {
 	reqs := s.Requirements()
 	add := func(keys []string, op clusterparts.Operator) {
 		for _, k := range keys {
@@ -60,12 +62,18 @@ func (s *PodSpec) HostPorts(l *[]manifest.Fault) (all []HostPort) {
 			if port.HostIP != "" {
 				ip, err := netip.ParseAddr(port.HostIP)
 				if err != nil {
-					*l = append(*l, manifest.Fault{Path: fmt.Sprintf("spec.%s[%d].ports[%d].hostIP", kind, i, j), Reason: fmt.Sprintf("%q is not an IP address", port.HostIP)})
+					*l = append(*l, manifest.Fault{
+						Path:   fmt.Sprintf("spec.%s[%d].ports[%d].hostIP", kind, i, j),
+						Reason: fmt.Sprintf("%q is not an IP address", port.HostIP),
+					})
 				}
 				h.IP = ip
 			}
 			if kind == "containers" && slices.Contains(all, h) {
-				*l = append(*l, manifest.Fault{Path: fmt.Sprintf("spec.containers[%d].ports[%d].hostPort", i, j), Reason: fmt.Sprintf("%d/%s is a duplicate", h.Port, h.Protocol)})
+				*l = append(*l, manifest.Fault{
+					Path:   fmt.Sprintf("spec.containers[%d].ports[%d].hostPort", i, j),
+					Reason: fmt.Sprintf("%d/%s is a duplicate", h.Port, h.Protocol),
+				})
 			}
 			all = append(all, h)
 		}

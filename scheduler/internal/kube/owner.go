@@ -26,7 +26,9 @@ func (p *Pod) OwningDaemonSet(l *[]manifest.Fault) string {
 // SetOwningDaemonSet is the inverse of OwningDaemonSet.
 func (p *Pod) SetOwningDaemonSet(name string) (err error) {
 	if name != "" {
-		p.Metadata.OwnerReferences, err = json.Marshal([]ownerReference{{manifest.TypeMeta{APIVersion: "apps/v1", Kind: "DaemonSet"}, name}})
+		p.Metadata.OwnerReferences, err = json.Marshal([]ownerReference{
+			{manifest.TypeMeta{APIVersion: "apps/v1", Kind: "DaemonSet"}, name},
+		})
 	}
 	return err
 }

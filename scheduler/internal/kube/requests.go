@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// EffectiveRequests returns what the pod takes of a node, like PodRequests in Kubernetes' component-helpers: the total of its
-// containers, overridden by pod-level requests, plus the overhead.
+// EffectiveRequests returns what the pod takes of a node, like PodRequests in Kubernetes' component-helpers: the total
+// of its containers, overridden by pod-level requests, plus the overhead.
 func (p *Pod) EffectiveRequests(l *[]manifest.Fault) map[string]int64 {
 	s := &p.Spec
 	var resize resizeStatus
@@ -118,14 +118,15 @@ func (r *Resources) fractionalRequest(name string) int64 {
 	if q[name] == nil {
 		q = r.Limits
 	}
-	if n, err := ParseQuantity("cpu", q.unquotedValue(name)); err == nil && n > 0 && n < 1000 && strings.Contains(name, "/") {
+	n, err := ParseQuantity("cpu", q.unquotedValue(name))
+	if err == nil && n > 0 && n < 1000 && strings.Contains(name, "/") {
 		return n
 	}
 	return 0
 }
 
-// DeviceShare returns the pod's effective request for a fraction of a device, in thousandths. At most one resource may have
-// one.
+// DeviceShare returns the pod's effective request for a fraction of a device, in thousandths. At most one resource may
+// have one.
 func (s *PodSpec) DeviceShare(l *[]manifest.Fault) (resource string, milli int64) {
 	part := func(list string, i int, r *Resources) int64 {
 		for _, name := range slices.Concat(slices.Sorted(maps.Keys(r.Requests)), slices.Sorted(maps.Keys(r.Limits))) {
@@ -133,7 +134,10 @@ func (s *PodSpec) DeviceShare(l *[]manifest.Fault) (resource string, milli int64
 				continue
 			}
 			if resource != "" {
-				*l = append(*l, manifest.Fault{Path: fmt.Sprintf("spec.%s[%d].resources.requests[%s]", list, i, name), Reason: "a pod can request a fraction of only one device"})
+				*l = append(*l, manifest.Fault{
+					Path:   fmt.Sprintf("spec.%s[%d].resources.requests[%s]", list, i, name),
+					Reason: "a pod can request a fraction of only one device",
+				})
 			}
 			resource = name
 		}

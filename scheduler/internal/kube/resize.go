@@ -8,14 +8,16 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// resizeStatus is what a pod's status says about its resources. They differ from the spec during an in-place resize (KEP-1287).
+// resizeStatus is what a pod's status says about its resources. They differ from the spec during an in-place resize
+// (KEP-1287).
 type resizeStatus struct {
 	infeasible bool // the node will never grant what the spec asks for
 	pod        heldResources
 	containers map[string]heldResources // by name
 }
 
-// heldResources are the requests that the kubelet has admitted, and those that the runtime has applied. nil: not reported.
+// heldResources are the requests that the kubelet has admitted, and those that the runtime has applied. nil: not
+// reported.
 type heldResources struct{ allocated, actuated map[string]int64 }
 
 type resourceStatus struct {
@@ -25,7 +27,10 @@ type resourceStatus struct {
 }
 
 func (s *resourceStatus) parseHeld(path string, l *[]manifest.Fault) heldResources {
-	return heldResources{s.AllocatedResources.wholeAmounts(path+".allocatedResources", l), s.Resources.Requests.wholeAmounts(path+".resources.requests", l)}
+	return heldResources{
+		s.AllocatedResources.wholeAmounts(path+".allocatedResources", l),
+		s.Resources.Requests.wholeAmounts(path+".resources.requests", l),
+	}
 }
 
 // decodeLoosely decodes the fields of raw that into has, and accepts any others.
@@ -39,7 +44,11 @@ func (s *PodStatus) parseResize(l *[]manifest.Fault) resizeStatus {
 	var pod resourceStatus
 	decodeLoosely("status.allocatedResources", s.AllocatedResources, &pod.AllocatedResources, l)
 	decodeLoosely("status.resources", s.Resources, &pod.Resources, l)
-	r := resizeStatus{infeasible: s.isResizeInfeasible(l), pod: pod.parseHeld("status", l), containers: map[string]heldResources{}}
+	r := resizeStatus{
+		infeasible: s.isResizeInfeasible(l),
+		pod:        pod.parseHeld("status", l),
+		containers: map[string]heldResources{},
+	}
 	read := func(path string, raw unread) {
 		var list []resourceStatus
 		decodeLoosely(path, raw, &list, l)
@@ -57,11 +66,12 @@ func (s *PodStatus) isResizeInfeasible(l *[]manifest.Fault) bool {
 	type condition struct{ Type, Reason string }
 	var conditions []condition
 	decodeLoosely("status.conditions", s.Conditions, &conditions, l)
-	return slices.Contains(conditions, condition{"PodResizePending", "Infeasible"}) || string(s.Resize) == `"Infeasible"`
+	return slices.Contains(conditions, condition{"PodResizePending", "Infeasible"}) ||
+		string(s.Resize) == `"Infeasible"`
 }
 
-// containerTotal returns the largest of the containers' desired, allocated and actuated totals. Totals are compared, not
-// single containers, so that moving CPU from one container to another takes no more of the node.
+// containerTotal returns the largest of the containers' desired, allocated and actuated totals. Totals are compared,
+// not single containers, so that moving CPU from one container to another takes no more of the node.
 func (r *resizeStatus) containerTotal(s *PodSpec, desired map[*Container]map[string]int64) map[string]int64 {
 	if r.infeasible {
 		desired = nil
@@ -72,8 +82,12 @@ func (r *resizeStatus) containerTotal(s *PodSpec, desired map[*Container]map[str
 		if len(r.containers) == 0 {
 			return total
 		}
-		allocated := func(c *Container) map[string]int64 { return reportedOr(r.containers[c.Name].allocated, desired[c]) }
-		actuated := func(c *Container) map[string]int64 { return reportedOr(r.containers[c.Name].actuated, allocated(c)) }
+		allocated := func(c *Container) map[string]int64 {
+			return reportedOr(r.containers[c.Name].allocated, desired[c])
+		}
+		actuated := func(c *Container) map[string]int64 {
+			return reportedOr(r.containers[c.Name].actuated, allocated(c))
+		}
 		held = heldResources{s.sumContainers(allocated), s.sumContainers(actuated)}
 	}
 	return raiseAmounts(total, held.allocated, held.actuated)

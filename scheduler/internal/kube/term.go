@@ -79,7 +79,9 @@ func (t *NodeMatcher) PinnedNodeName() string {
 
 // AllowsNodeName reports whether name satisfies all of the term's In requirements on the node name.
 func (t *NodeMatcher) AllowsNodeName(name string) bool {
-	return !slices.ContainsFunc(t.names, func(r clusterparts.Requirement) bool { return isOperatorIn(r) && r.Values[0] != name })
+	return !slices.ContainsFunc(t.names, func(r clusterparts.Requirement) bool {
+		return isOperatorIn(r) && r.Values[0] != name
+	})
 }
 
 func isOperatorIn(r clusterparts.Requirement) bool { return r.Operator == clusterparts.OpIn }

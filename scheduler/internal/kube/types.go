@@ -1,6 +1,6 @@
-// Package kube mirrors the Kubernetes 1.37 API structs that the scheduler decodes. Each struct gives types to the fields that
-// the scheduler uses. The others are unread, or in an embedded struct that is shared with the root package. The package also
-// parses quantities, computes effective requests and matches node selector terms.
+// Package kube mirrors the Kubernetes 1.37 API structs that the scheduler decodes. Each struct gives types to the
+// fields that the scheduler uses. The others are unread, or in an embedded struct that is shared with the root package.
+// The package also parses quantities, computes effective requests and matches node selector terms.
 package kube
 
 import (
@@ -189,7 +189,10 @@ func (s *PodSpec) ClaimNames(pod string, l *[]manifest.Fault) (names []string) {
 		case v["ephemeral"] != nil && json.Unmarshal(v["name"], &name) == nil:
 			names = append(names, pod+"-"+name) // the name that Kubernetes generates
 		case v["persistentVolumeClaim"] != nil || v["ephemeral"] != nil:
-			*l = append(*l, manifest.Fault{Path: fmt.Sprintf("spec.volumes[%d]", i), Reason: "the name of its claim cannot be read"})
+			*l = append(*l, manifest.Fault{
+				Path:   fmt.Sprintf("spec.volumes[%d]", i),
+				Reason: "the name of its claim cannot be read",
+			})
 		}
 	}
 	return names
@@ -198,7 +201,10 @@ func (s *PodSpec) ClaimNames(pod string, l *[]manifest.Fault) (names []string) {
 // SetClaims adds one volume for each claim.
 func (s *PodSpec) SetClaims(names []string) {
 	for i, name := range names {
-		s.Volumes = append(s.Volumes, Volume{"name": fmt.Appendf(nil, `"claim-%d"`, i), "persistentVolumeClaim": fmt.Appendf(nil, `{"claimName":%q}`, name)})
+		s.Volumes = append(s.Volumes, Volume{
+			"name":                  fmt.Appendf(nil, `"claim-%d"`, i),
+			"persistentVolumeClaim": fmt.Appendf(nil, `{"claimName":%q}`, name),
+		})
 	}
 }
 

@@ -16,8 +16,8 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 )
 
-// apiServer serves as much of Kubernetes' REST API as the suite uses. A fake client would not do: for each test the suite
-// makes a new client from the server's address.
+// apiServer serves as much of Kubernetes' REST API as the suite uses. A fake client would not do: for each test the
+// suite makes a new client from the server's address.
 type apiServer struct {
 	store *store
 	pods  *podRunner

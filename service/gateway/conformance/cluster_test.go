@@ -27,7 +27,8 @@ const (
 	unusableAddress  = "192.0.2.1"
 )
 
-// cluster is what the suite talks to: an API server whose objects drive pods, and the controller and gateway under test.
+// cluster is what the suite talks to: an API server whose objects drive pods, and the controller and gateway under
+// test.
 type cluster struct {
 	url        string
 	store      *store
@@ -55,7 +56,10 @@ func startCluster(t *testing.T) *cluster {
 	g, err := gateway.Open(gateway.Config{})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, g.Close()) })
-	c.controller, err = kube.NewController(kube.Config{Gateway: g, Options: kube.Options{Addresses: newAddressAllocator()}})
+	c.controller, err = kube.NewController(kube.Config{
+		Gateway: g,
+		Options: kube.Options{Addresses: newAddressAllocator()},
+	})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.controller.Close()) })
 	require.NoError(t, c.reconcile())

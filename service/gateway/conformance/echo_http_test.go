@@ -80,7 +80,8 @@ func (e *echoPod) failThenEcho(w http.ResponseWriter, r *http.Request) {
 }
 
 func (e *echoPod) echoRequest(w http.ResponseWriter, r *http.Request) {
-	e.writeLog("Echoing back request made to %s to client (%s)", r.RequestURI, r.RemoteAddr) // the suite counts mirrors by this line
+	// The suite counts mirrors by this line.
+	e.writeLog("Echoing back request made to %s to client (%s)", r.RequestURI, r.RemoteAddr)
 	delayAnswer(r, "delay")
 	for _, list := range r.Header["X-Echo-Set-Header"] {
 		for pair := range strings.SplitSeq(list, ",") {

@@ -33,8 +33,8 @@ const (
 	dnsPort   = "53"
 )
 
-// echoPod answers as the suite's image echo-basic does, or as its CoreDNS. The image's own code cannot be used: it listens
-// on all addresses and keeps the pod's name in a global variable.
+// echoPod answers as the suite's image echo-basic does, or as its CoreDNS. The image's own code cannot be used: it
+// listens on all addresses and keeps the pod's name in a global variable.
 type echoPod struct {
 	namespace, name, service string
 	addr                     string
@@ -65,7 +65,11 @@ func startEchoPod(pod *corev1.Pod, files map[string][]byte) (*echoPod, error) {
 		return nil, err
 	}
 	e := &echoPod{
-		namespace: pod.Namespace, name: pod.Name, service: env["SERVICE_NAME"], addr: pod.Status.PodIP, attempts: map[string]int{},
+		namespace: pod.Namespace,
+		name:      pod.Name,
+		service:   env["SERVICE_NAME"],
+		addr:      pod.Status.PodIP,
+		attempts:  map[string]int{},
 	}
 	e.stopped, e.stop = context.WithCancel(context.Background())
 	switch {
@@ -166,7 +170,13 @@ func (e *echoPod) answerLines(conn net.Conn) {
 	defer conn.Close()
 	defer context.AfterFunc(e.stopped, func() { conn.Close() })()
 	seen := tcpserver.TCPAssertions{
-		Context: tcpserver.Context{Namespace: e.namespace, Pod: e.name, Service: e.service, TCPPort: plainPort, TLSPort: tlsPort},
+		Context: tcpserver.Context{
+			Namespace: e.namespace,
+			Pod:       e.name,
+			Service:   e.service,
+			TCPPort:   plainPort,
+			TLSPort:   tlsPort,
+		},
 	}
 	if secure, ok := conn.(*tls.Conn); ok {
 		if secure.Handshake() != nil {
@@ -175,8 +185,11 @@ func (e *echoPod) answerLines(conn net.Conn) {
 		state := secure.ConnectionState()
 		seen.IsTLS = true
 		seen.TLSAssertion = &tcpserver.TLSAssertions{
-			Version: tls.VersionName(state.Version), ServerName: state.ServerName, NegotiatedProtocol: state.NegotiatedProtocol,
-			Curves: state.CurveID.String(), CipherSuite: tls.CipherSuiteName(state.CipherSuite),
+			Version:            tls.VersionName(state.Version),
+			ServerName:         state.ServerName,
+			NegotiatedProtocol: state.NegotiatedProtocol,
+			Curves:             state.CurveID.String(),
+			CipherSuite:        tls.CipherSuiteName(state.CipherSuite),
 		}
 	}
 	io.WriteString(conn, tcpserver.WelcomeMessage)
@@ -214,7 +227,8 @@ func (e *echoPod) listenUDP(port string, answer func(request []byte) ([]byte, er
 
 func (e *echoPod) answerDatagram(request []byte) ([]byte, error) {
 	return json.Marshal(udpechoserver.EchoResponse{
-		Request: string(request), Context: udpechoserver.Context{Namespace: e.namespace, Pod: e.name, Service: e.service},
+		Request: string(request),
+		Context: udpechoserver.Context{Namespace: e.namespace, Pod: e.name, Service: e.service},
 	})
 }
 
@@ -255,6 +269,8 @@ func (g grpcEcho) Echo(ctx context.Context, request *grpcechoserver.EchoRequest)
 	return &grpcechoserver.EchoResponse{Assertions: seen, Request: request}, nil
 }
 
-func (g grpcEcho) EchoTwo(ctx context.Context, request *grpcechoserver.EchoRequest) (*grpcechoserver.EchoResponse, error) {
+func (g grpcEcho) EchoTwo(
+	ctx context.Context, request *grpcechoserver.EchoRequest,
+) (*grpcechoserver.EchoResponse, error) {
 	return g.Echo(ctx, request)
 }

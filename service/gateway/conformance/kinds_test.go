@@ -18,7 +18,8 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-var crdFolder = flag.String("crds", "", "folder of the Gateway API's CRDs; default: the experimental channel in the module cache")
+var crdFolder = flag.String("crds", "",
+	"folder of the Gateway API's CRDs; default: the experimental channel in the module cache")
 
 // kind describes one resource of the API server. All its versions are taken for the same.
 type kind struct {
@@ -38,18 +39,24 @@ func builtinKinds() []kind {
 		{name: "ConfigMap", plural: "configmaps", versions: v1},
 		{group: "apps", name: "Deployment", plural: "deployments", versions: v1},
 		{group: "discovery.k8s.io", name: "EndpointSlice", plural: "endpointslices", versions: v1},
-		{group: "apiextensions.k8s.io", name: "CustomResourceDefinition", plural: "customresourcedefinitions", versions: v1,
-			clusterScoped: true},
+		{
+			group:         "apiextensions.k8s.io",
+			name:          "CustomResourceDefinition",
+			plural:        "customresourcedefinitions",
+			versions:      v1,
+			clusterScoped: true,
+		},
 	}
 }
 
-// readCRDs reads the definitions that the Gateway API publishes. They must be the experimental channel's, since the standard
-// one lacks the fields for retries.
+// readCRDs reads the definitions that the Gateway API publishes. They must be the experimental channel's, since the
+// standard one lacks the fields for retries.
 func readCRDs(t *testing.T) []*object {
 	t.Helper()
 	folder := *crdFolder
 	if folder == "" {
-		out, err := exec.CommandContext(t.Context(), "go", "list", "-m", "-f", "{{.Dir}}", "sigs.k8s.io/gateway-api").Output()
+		out, err := exec.CommandContext(t.Context(), "go", "list", "-m", "-f", "{{.Dir}}",
+			"sigs.k8s.io/gateway-api").Output()
 		require.NoError(t, err, "asking the go command for the CRDs; -crds names their folder")
 		folder = filepath.Join(strings.TrimSpace(string(out)), "config", "crd", "experimental")
 	}
@@ -95,7 +102,8 @@ func newRESTMapper(kinds []kind) meta.RESTMapper {
 		}
 		for _, version := range k.versions {
 			gv := schema.GroupVersion{Group: k.group, Version: version}
-			mapper.AddSpecific(gv.WithKind(k.name), gv.WithResource(k.plural), gv.WithResource(strings.ToLower(k.name)), scope)
+			mapper.AddSpecific(gv.WithKind(k.name), gv.WithResource(k.plural), gv.WithResource(strings.ToLower(k.name)),
+				scope)
 		}
 	}
 	return mapper
@@ -112,7 +120,8 @@ func (k kind) setDefaults(o *object) {
 		setDefaultProtocol(field[[]any](o.Object, "ports"))
 	case "Secret":
 		for name, text := range field[map[string]any](o.Object, "stringData") {
-			unstructured.SetNestedField(o.Object, base64.StdEncoding.EncodeToString([]byte(field[string](text))), "data", name)
+			unstructured.SetNestedField(o.Object, base64.StdEncoding.EncodeToString([]byte(field[string](text))),
+				"data", name)
 		}
 		delete(o.Object, "stringData")
 	default:

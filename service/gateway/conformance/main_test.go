@@ -14,8 +14,8 @@ const childEnv = "CLUSTERPARTS_CONFORMANCE" // in the environment of the child t
 // namespaceError is why this process has no network namespace of its own.
 var namespaceError error
 
-// TestMain moves the whole process into a new network namespace, also as root: the suite dials with the default dialer, and
-// its Gateways want ports 53, 80 and 443.
+// TestMain moves the whole process into a new network namespace, also as root: the suite dials with the default dialer,
+// and its Gateways want ports 53, 80 and 443.
 func TestMain(m *testing.M) {
 	if os.Getenv(childEnv) == "" {
 		var code int
@@ -27,7 +27,8 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, "FAIL:", err)
 		os.Exit(1)
 	}
-	// The suite's tests mostly wait, so more can overlap than there are cores. The command line, parsed later, overrides this.
+	// The suite's tests mostly wait, so more can overlap than there are cores. The command line, parsed later,
+	// overrides this.
 	flag.Set("test.parallel", "8")
 	os.Exit(m.Run())
 }

@@ -20,8 +20,8 @@ import (
 
 const sliceManager = "endpointslice-controller.k8s.io"
 
-// podRunner stands in for the controllers and the kubelet: a Deployment gets pods, each an echo server on a loopback address
-// of its own, and a Service with a selector gets an EndpointSlice. Only readLog may be called concurrently.
+// podRunner stands in for the controllers and the kubelet: a Deployment gets pods, each an echo server on a loopback
+// address of its own, and a Service with a selector gets an EndpointSlice. Only readLog may be called concurrently.
 type podRunner struct {
 	store    *store
 	lastAddr netip.Addr
@@ -42,7 +42,8 @@ func (p *podRunner) syncPods() error {
 			replicas = 1
 		}
 		for i := range replicas {
-			// The suite knows a pod by the start of its name, and takes the last two parts for the template's hash and a suffix.
+			// The suite knows a pod by the start of its name, and takes the last two parts for the template's hash and
+			// a suffix.
 			key := objectKey{"Pod", o.GetNamespace(), fmt.Sprintf("%s-r%s-%d", o.GetName(), o.GetResourceVersion(), i)}
 			wanted[key] = true
 			if p.running[key] != nil {
@@ -182,7 +183,10 @@ func buildEndpointSlice(service *corev1.Service, pods []*object) (*discoveryv1.E
 	slice := &discoveryv1.EndpointSlice{
 		TypeMeta: metav1.TypeMeta{APIVersion: "discovery.k8s.io/v1", Kind: "EndpointSlice"},
 		ObjectMeta: metav1.ObjectMeta{Namespace: service.Namespace, Name: service.Name + "-pods",
-			Labels: map[string]string{discoveryv1.LabelServiceName: service.Name, discoveryv1.LabelManagedBy: sliceManager}},
+			Labels: map[string]string{
+				discoveryv1.LabelServiceName: service.Name,
+				discoveryv1.LabelManagedBy:   sliceManager,
+			}},
 		AddressType: discoveryv1.AddressTypeIPv4,
 	}
 	for _, port := range service.Spec.Ports {
@@ -190,16 +194,23 @@ func buildEndpointSlice(service *corev1.Service, pods []*object) (*discoveryv1.E
 			return nil, errors.New("no Service of the suite is expected to name its target port: " + service.Name)
 		}
 		slice.Ports = append(slice.Ports, discoveryv1.EndpointPort{
-			Name: &port.Name, Port: new(cmp.Or(port.TargetPort.IntVal, port.Port)), Protocol: &port.Protocol, AppProtocol: port.AppProtocol,
+			Name:        &port.Name,
+			Port:        new(cmp.Or(port.TargetPort.IntVal, port.Port)),
+			Protocol:    &port.Protocol,
+			AppProtocol: port.AppProtocol,
 		})
 	}
 	selector := labels.SelectorFromValidatedSet(service.Spec.Selector)
 	for _, pod := range pods {
 		if pod.GetNamespace() == service.Namespace && selector.Matches(labels.Set(pod.GetLabels())) {
 			slice.Endpoints = append(slice.Endpoints, discoveryv1.Endpoint{
-				Addresses:  []string{field[string](pod.Object, "status", "podIP")},
-				Conditions: discoveryv1.EndpointConditions{Ready: new(true), Serving: new(true), Terminating: new(false)},
-				TargetRef:  &corev1.ObjectReference{Kind: "Pod", Namespace: pod.GetNamespace(), Name: pod.GetName()},
+				Addresses: []string{field[string](pod.Object, "status", "podIP")},
+				Conditions: discoveryv1.EndpointConditions{
+					Ready:       new(true),
+					Serving:     new(true),
+					Terminating: new(false),
+				},
+				TargetRef: &corev1.ObjectReference{Kind: "Pod", Namespace: pod.GetNamespace(), Name: pod.GetName()},
 			})
 		}
 	}

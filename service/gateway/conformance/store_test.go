@@ -26,7 +26,8 @@ func keyOf(o *object) objectKey { return objectKey{o.GetKind(), o.GetNamespace()
 
 func (k objectKey) resource() schema.GroupResource { return schema.GroupResource{Resource: k.kind} }
 
-// store keeps objects as an API server does: with defaults, generations and conflicts between writers. It validates nothing.
+// store keeps objects as an API server does: with defaults, generations and conflicts between writers. It validates
+// nothing.
 type store struct {
 	kinds   []kind
 	changed chan struct{} // holds a token after any change but one of status
@@ -92,8 +93,8 @@ func (s *store) create(o *object) (*object, error) {
 	return o, nil
 }
 
-// update replaces all of an object but its status with what change makes of it. The store is locked meanwhile, so that a
-// patch does not conflict with a write of status.
+// update replaces all of an object but its status with what change makes of it. The store is locked meanwhile, so that
+// a patch does not conflict with a write of status.
 func (s *store) update(key objectKey, change func(old *object) (*object, error)) (*object, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -121,7 +122,8 @@ func (s *store) update(key objectKey, change func(old *object) (*object, error))
 		o.SetGeneration(old.GetGeneration() + 1)
 	}
 	s.commit(o)
-	if isNewGeneration || !maps.Equal(o.GetLabels(), old.GetLabels()) || !maps.Equal(o.GetAnnotations(), old.GetAnnotations()) {
+	if isNewGeneration || !maps.Equal(o.GetLabels(), old.GetLabels()) ||
+		!maps.Equal(o.GetAnnotations(), old.GetAnnotations()) {
 		s.signalChange()
 	}
 	return o, nil
@@ -136,7 +138,8 @@ func desiredState(o *object) map[string]any {
 	return fields
 }
 
-// setStatus writes the status of an object, unless that has been deleted since it was read. It takes ownership of status.
+// setStatus writes the status of an object, unless that has been deleted since it was read. It takes ownership of
+// status.
 func (s *store) setStatus(of *object, status map[string]any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

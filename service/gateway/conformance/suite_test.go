@@ -34,13 +34,18 @@ func TestConformance(t *testing.T) {
 		GatewayClassName:     className,
 		CleanupTestResources: true,
 		ConformanceProfiles: []suite.ConformanceProfileName{
-			suite.GatewayHTTPConformanceProfileName, suite.GatewayGRPCConformanceProfileName, suite.GatewayTLSConformanceProfileName,
+			suite.GatewayHTTPConformanceProfileName, suite.GatewayGRPCConformanceProfileName,
+			suite.GatewayTLSConformanceProfileName,
 			suite.GatewayTCPConformanceProfileName, suite.GatewayUDPConformanceProfileName,
 		},
-		SupportedFeatures:        sets.List(claimedFeatures()),
-		UsableNetworkAddresses:   []gatewayv1.GatewaySpecAddress{{Type: new(gatewayv1.IPAddressType), Value: usableAddress}},
-		UnusableNetworkAddresses: []gatewayv1.GatewaySpecAddress{{Type: new(gatewayv1.IPAddressType), Value: unusableAddress}},
-		TimeoutConfig:            suiteTimeouts(),
+		SupportedFeatures: sets.List(claimedFeatures()),
+		UsableNetworkAddresses: []gatewayv1.GatewaySpecAddress{
+			{Type: new(gatewayv1.IPAddressType), Value: usableAddress},
+		},
+		UnusableNetworkAddresses: []gatewayv1.GatewaySpecAddress{
+			{Type: new(gatewayv1.IPAddressType), Value: unusableAddress},
+		},
+		TimeoutConfig: suiteTimeouts(),
 		Implementation: reportv1.Implementation{
 			Organization: "clusterparts", Project: "clusterparts", Version: "main",
 			URL:     "https://github.com/clusterparts/clusterparts",
@@ -55,8 +60,8 @@ func TestConformance(t *testing.T) {
 	conformance.RunConformanceWithOptions(t, options)
 }
 
-// claimedFeatures are all of a gateway's but GatewayInfrastructure, whose tests look for a Pod, Service or ServiceAccount made
-// for each Gateway. A library makes none.
+// claimedFeatures are all of a gateway's but GatewayInfrastructure, whose tests look for a Pod, Service or
+// ServiceAccount made for each Gateway. A library makes none.
 func claimedFeatures() suite.FeaturesSet {
 	mesh := features.SetsToNamesSet(features.MeshCoreFeatures, features.MeshExtendedFeatures)
 	return features.SetsToNamesSet(features.AllFeatures).Difference(mesh).Delete(features.SupportGatewayInfrastructure)
@@ -102,8 +107,8 @@ func requireAllTestsRun(t *testing.T, options *suite.ConformanceOptions) {
 	})
 }
 
-// suiteTimeouts are the suite's own, with faster polling. Its waits of several minutes, meant for cloud load balancers, are cut
-// so that a failure is reported before go test gives up.
+// suiteTimeouts are the suite's own, with faster polling. Its waits of several minutes, meant for cloud load balancers,
+// are cut so that a failure is reported before go test gives up.
 func suiteTimeouts() config.TimeoutConfig {
 	c := config.DefaultTimeoutConfig()
 	c.DefaultPollInterval = 10 * time.Millisecond
@@ -120,10 +125,15 @@ func suiteTimeouts() config.TimeoutConfig {
 func connectSuite(t *testing.T, c *cluster) suite.ConformanceOptions {
 	t.Helper()
 	types := runtime.NewScheme()
-	builder := runtime.NewSchemeBuilder(scheme.AddToScheme, apiextensionsv1.AddToScheme, gatewayv1.Install, v1alpha2.Install)
+	builder := runtime.NewSchemeBuilder(scheme.AddToScheme, apiextensionsv1.AddToScheme, gatewayv1.Install,
+		v1alpha2.Install)
 	require.NoError(t, builder.AddToScheme(types))
 	options := suite.ConformanceOptions{
-		RestConfig:    &rest.Config{Host: c.url, QPS: -1, ContentConfig: rest.ContentConfig{ContentType: runtime.ContentTypeJSON}},
+		RestConfig: &rest.Config{
+			Host:          c.url,
+			QPS:           -1,
+			ContentConfig: rest.ContentConfig{ContentType: runtime.ContentTypeJSON},
+		},
 		ClientOptions: client.Options{Scheme: types, Mapper: newRESTMapper(c.store.kinds)},
 	}
 	var err error

@@ -31,8 +31,12 @@ var nginxAnnotations = []annotationRow{
 	{guard, "auth-type", "digest is refused; hashes must be bcrypt, $apr1$, $1$ or {SHA}"},
 	{guard, "auth-secret auth-secret-type auth-realm", ""},
 	{guard, "auth-url", "the certificate of a host outside the cluster is verified"},
-	{guard, "auth-method auth-signin auth-signin-redirect-param auth-response-headers auth-request-redirect auth-proxy-set-headers " +
-		"enable-global-auth", ""},
+	{
+		guard,
+		"auth-method auth-signin auth-signin-redirect-param auth-response-headers auth-request-redirect auth-proxy-set-headers " +
+			"enable-global-auth",
+		"",
+	},
 	{guard, "auth-tls-secret", "requests in plain text need a certificate too; a Secret with ca.crl is refused"},
 	{guard, "auth-tls-verify-client auth-tls-verify-depth auth-tls-match-cn auth-tls-error-page auth-tls-pass-certificate-to-upstream", ""},
 	{guard, "limit-rps limit-rpm limit-connections", "a request beyond the limit gets 429, not 503; IPv6 clients count by /64"},
@@ -51,8 +55,12 @@ var nginxAnnotations = []annotationRow{
 	{honoured, "proxy-request-buffering", "only a body without a length is gathered"},
 	{honoured, "proxy-next-upstream proxy-next-upstream-tries", ""},
 	{honoured, "affinity", "the cookies of ingress-nginx are not read, so each session moves once"},
-	{honoured, "session-cookie-name session-cookie-path session-cookie-domain session-cookie-samesite session-cookie-secure " +
-		"session-cookie-max-age session-cookie-expires", ""},
+	{
+		honoured,
+		"session-cookie-name session-cookie-path session-cookie-domain session-cookie-samesite session-cookie-secure " +
+			"session-cookie-max-age session-cookie-expires",
+		"",
+	},
 	{honoured, "upstream-hash-by upstream-hash-by-subset upstream-hash-by-subset-size", ""},
 	{honoured, "load-balance", "ewma means the endpoint with fewer requests"},
 	{honoured, "enable-cors", "an OPTIONS request that is no preflight goes to the backend"},
@@ -66,8 +74,12 @@ var nginxAnnotations = []annotationRow{
 	{harmless, "session-cookie-conditional-samesite-none", "browsers that misread SameSite=None never get it"},
 	{harmless, "auth-cache-key auth-cache-duration", "the service is asked about each request"},
 	{harmless, "auth-keepalive auth-keepalive-requests auth-keepalive-timeout auth-keepalive-share-vars auth-always-set-cookie", ""},
-	{harmless, "proxy-buffering proxy-buffer-size proxy-buffers-number proxy-busy-buffers-size proxy-max-temp-file-size " +
-		"client-body-buffer-size", ""},
+	{
+		harmless,
+		"proxy-buffering proxy-buffer-size proxy-buffers-number proxy-busy-buffers-size proxy-max-temp-file-size " +
+			"client-body-buffer-size",
+		"",
+	},
 	{harmless, "proxy-connect-timeout proxy-next-upstream-timeout", "the gateway has one time for connecting to any endpoint"},
 	{harmless, "proxy-http-version connection-proxy-header proxy-ssl-server-name http2-push-preload", ""},
 	{harmless, "preserve-trailing-slash use-port-in-redirects relative-redirects", "a redirect keeps the final slash, and leads to port 443"},
@@ -93,7 +105,8 @@ var annotationRows = sync.OnceValue(func() map[string]annotationRow {
 	return byName
 })
 
-// harmlessElsewhere are annotations of further controllers that neither guard nor change a request. A final "*" stands for any end.
+// harmlessElsewhere are annotations of further controllers that neither guard nor change a request. A final "*" stands
+// for any end.
 var harmlessElsewhere = strings.Fields(`
 	kubernetes.io/ingress.global-static-ip-name kubernetes.io/ingress.regional-static-ip-name
 	ingress.kubernetes.io/backends ingress.kubernetes.io/url-map ingress.kubernetes.io/forwarding-rule ingress.kubernetes.io/target-proxy

@@ -14,8 +14,8 @@ import (
 // AnnotationGRPCWeb set to "true" on an Ingress, HTTPRoute or GRPCRoute has gRPC-Web requests translated to gRPC.
 const AnnotationGRPCWeb = "clusterparts.github.io/grpc-web"
 
-// Handled is returned by Options.ExtendRoute, in the place of nil, to name the annotations of the source that it has dealt with.
-// They then do not make the route answer 500. It is no failure.
+// Handled is returned by Options.ExtendRoute, in the place of nil, to name the annotations of the source that it has
+// dealt with. They then do not make the route answer 500. It is no failure.
 type Handled []string
 
 func (h Handled) Error() string { return "kube: handled " + strings.Join(h, ", ") }
@@ -34,9 +34,12 @@ type refusal struct {
 func (r *refusal) String() string { return fmt.Sprintf("%v: %s: %s", r.source, r.path, r.reason) }
 
 // firstStanding returns the first refusal that holds for a route after ExtendRoute, or nil. It reports all that do.
-func (t *translator) firstStanding(refusals []*refusal, source *object, handled Handled, route *gateway.Route) (first *refusal) {
+func (t *translator) firstStanding(
+	refusals []*refusal, source *object, handled Handled, route *gateway.Route,
+) (first *refusal) {
 	for _, r := range refusals {
-		if r.source == source && r.annotation != "" && slices.Contains(handled, r.annotation) || r.isMetBy != nil && r.isMetBy(route) {
+		if r.source == source && r.annotation != "" && slices.Contains(handled, r.annotation) ||
+			r.isMetBy != nil && r.isMetBy(route) {
 			continue
 		}
 		t.noteShared(r)
@@ -76,7 +79,8 @@ func containsOneOf(s string, parts ...string) bool {
 
 func isForeign(key string) bool {
 	prefix, _, _ := strings.Cut(key, "/")
-	return containsOneOf(prefix, otherControllers...) || strings.HasPrefix(key, "kubernetes.io/ingress.") && key != annotationClass
+	return containsOneOf(prefix, otherControllers...) ||
+		strings.HasPrefix(key, "kubernetes.io/ingress.") && key != annotationClass
 }
 
 // annotationSet reads the annotations of one object.
@@ -105,8 +109,9 @@ func (t *translator) readAnnotations(o *object) *annotationSet {
 	return a
 }
 
-// refuseUndecoded is for an invalid object. A guard is missing from its annotations if the value lacks its quotes, or if they all
-// stand in the wrong place. The mark of a canary is left out: as a guard it would take the requests of the main Ingress.
+// refuseUndecoded is for an invalid object. A guard is missing from its annotations if the value lacks its quotes, or
+// if they all stand in the wrong place. The mark of a canary is left out: as a guard it would take the requests of the
+// main Ingress.
 func (a *annotationSet) refuseUndecoded() {
 	if a.object.err == nil {
 		return
@@ -132,15 +137,19 @@ func (a *annotationSet) classify(key, value string) {
 	if !isNginx {
 		name, value = nginxTwinOf(key, value)
 		_, short, _ := strings.Cut(key, "/")
-		if twin, has := a.object.annotations[nginxPrefix+short]; has && twin == value && !t.isWaived(nginxPrefix+short, a.object.objectID) {
+		twin, has := a.object.annotations[nginxPrefix+short]
+		if has && twin == value && !t.isWaived(nginxPrefix+short, a.object.objectID) {
 			return // charts write one setting for several controllers
 		}
 	}
 	row, isKnown := annotationRows()[name]
 	switch {
-	case !isKnown && slices.ContainsFunc(harmlessElsewhere, func(pattern string) bool { return matchesName(pattern, key) }):
+	case !isKnown && slices.ContainsFunc(harmlessElsewhere, func(pattern string) bool {
+		return matchesName(pattern, key)
+	}):
 	case !isKnown && isNginx:
-		a.refuseKey(key, "is no annotation of ingress-nginx that is known here; if it is misspelled, it may be meant to restrict access")
+		a.refuseKey(key,
+			"is no annotation of ingress-nginx that is known here; if it is misspelled, it may be meant to restrict access")
 	case !isKnown:
 		a.hasTraefik = a.hasTraefik || strings.Contains(key, "traefik")
 		a.refuseKey(key, "is meant for another controller, where it may restrict access")
@@ -187,7 +196,8 @@ func nginxTwinOf(key, value string) (name, twinValue string) {
 func (a *annotationSet) refuseKey(key, reason string) *refusal {
 	r := &refusal{
 		source: a.object, path: "metadata.annotations." + key, annotation: key, reason: reason,
-		isHostWide: a.object.kind == kindIngress && containsOneOf(key, "server-snippet", "auth-tls", "frontend", "tls.options"),
+		isHostWide: a.object.kind == kindIngress &&
+			containsOneOf(key, "server-snippet", "auth-tls", "frontend", "tls.options"),
 	}
 	a.refusals = append(a.refusals, r)
 	return r
@@ -196,15 +206,18 @@ func (a *annotationSet) refuseKey(key, reason string) *refusal {
 func (a *annotationSet) wantsGRPCWeb() bool {
 	value, has := a.object.annotations[AnnotationGRPCWeb]
 	if has && value != "true" && value != "false" {
-		a.translator.warn(a.object, "metadata.annotations."+AnnotationGRPCWeb, `is not honoured: must be "true" or "false"`)
+		a.translator.warn(a.object, "metadata.annotations."+AnnotationGRPCWeb,
+			`is not honoured: must be "true" or "false"`)
 	}
 	return value == "true"
 }
 
-// sourceRanges limits the clients of a load balancer. Controllers copy it from a Gateway to the Service that they make for it.
+// sourceRanges limits the clients of a load balancer. Controllers copy it from a Gateway to the Service that they make
+// for it.
 const sourceRanges = "service.beta.kubernetes.io/load-balancer-source-ranges"
 
-// refusalsOfParent returns those that come from the annotations of a Gateway or ListenerSet, and hold for all its routes.
+// refusalsOfParent returns those that come from the annotations of a Gateway or ListenerSet, and hold for all its
+// routes.
 func (t *translator) refusalsOfParent(o *object) []*refusal {
 	a := t.readAnnotations(o)
 	if t.isWaived(sourceRanges, o.objectID) {
@@ -214,7 +227,8 @@ func (t *translator) refusalsOfParent(o *object) []*refusal {
 	if o.annotations[sourceRanges] != "" {
 		a.refuseKey(sourceRanges, reason)
 	}
-	if spec, is := o.body.(*gatewaySpec); is && spec.Infrastructure != nil && spec.Infrastructure.Annotations[sourceRanges] != "" {
+	spec, is := o.body.(*gatewaySpec)
+	if is && spec.Infrastructure != nil && spec.Infrastructure.Annotations[sourceRanges] != "" {
 		a.refuseKey(sourceRanges, reason).path = "spec.infrastructure.annotations." + sourceRanges
 	}
 	return a.refusals
@@ -222,7 +236,8 @@ func (t *translator) refusalsOfParent(o *object) []*refusal {
 
 // serviceGuards are the annotations of a Service that make other controllers check its requests, or prove who they are.
 var serviceGuards = []string{
-	"konghq.com/plugins", "konghq.com/client-cert", "cloud.google.com/backend-config", "beta.cloud.google.com/backend-config",
+	"konghq.com/plugins", "konghq.com/client-cert", "cloud.google.com/backend-config",
+	"beta.cloud.google.com/backend-config",
 }
 
 // guardsOfService returns those of serviceGuards that a service has, or nil.

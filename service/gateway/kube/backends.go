@@ -60,12 +60,15 @@ func (b *ruleBuilder) resolveService(id objectID, number uint16, name string) (g
 	needsTLS := port.AppProtocol == "kubernetes.io/wss" || strings.EqualFold(port.AppProtocol, "https")
 	switch policy := cmp.Or(b.policyByTarget[policyKey{id, port.Name}], b.policyByTarget[policyKey{id, ""}]); {
 	case policy == nil && needsTLS && b.isHTTP:
-		return backend, problemf("UnsupportedProtocol", "%v has appProtocol %s, which needs a BackendTLSPolicy", id, port.AppProtocol)
+		return backend, problemf("UnsupportedProtocol", "%v has appProtocol %s, which needs a BackendTLSPolicy",
+			id, port.AppProtocol)
 	case policy == nil:
 	case policy.rejection != nil:
 		return gateway.Backend{Invalid: policy.String() + ": " + policy.rejection.message}, nil
 	case b.gateway.certificateProblem != nil:
-		return gateway.Backend{Invalid: "the Gateway's client certificate: " + b.gateway.certificateProblem.message}, nil
+		return gateway.Backend{
+			Invalid: "the Gateway's client certificate: " + b.gateway.certificateProblem.message,
+		}, nil
 	default:
 		backend.TLS = new(policy.settings)
 		backend.TLS.Certificate = b.gateway.clientCertificate
@@ -79,7 +82,8 @@ func (b *ruleBuilder) findServicePort(id objectID, number uint16, name string) (
 		return nil, problemf("BackendNotFound", "%v does not exist", id)
 	}
 	if service.ExternalName != "" && !b.mayCall(externalHostOf(service)) {
-		return nil, problemf("BackendNotFound", "%v has an ExternalName that is not among the external hosts that the operator allows", id)
+		return nil, problemf("BackendNotFound",
+			"%v has an ExternalName that is not among the external hosts that the operator allows", id)
 	}
 	reason := "BackendNotFound"
 	for i := range service.Ports {

@@ -30,8 +30,8 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// Controller keeps a gateway in line with manifests and services, and tells their status. Provide them through Follow, or through
-// the Set and Delete methods and then Sync. It has no goroutine of its own, and is safe for concurrent use.
+// Controller keeps a gateway in line with manifests and services, and tells their status. Provide them through Follow,
+// or through the Set and Delete methods and then Sync. It has no goroutine of its own, and is safe for concurrent use.
 type Controller struct {
 	gateway  *gateway.Gateway
 	log      *slog.Logger
@@ -39,7 +39,8 @@ type Controller struct {
 	changed  chan struct{} // wakes Follow; holds one signal
 	closed   chan struct{}
 
-	applying     sync.Mutex        // held across SetRoutes and the hooks, so that an older snapshot never replaces a newer one
+	// Held across SetRoutes and the hooks, so that an older snapshot never replaces a newer one.
+	applying     sync.Mutex
 	published    map[string]Status // what statuses holds
 	listenErrors map[string]error  // of the routes that are served
 	appliedAt    time.Time         // when all was last translated
@@ -60,8 +61,8 @@ type Controller struct {
 
 var errClosed = fmt.Errorf("kube: %w", clusterparts.ErrClosed)
 
-// NewController returns a Controller without objects. It leaves the gateway's routes alone until the first Sync. The error joins a
-// [*clusterparts.FieldError] for each invalid field in cfg.
+// NewController returns a Controller without objects. It leaves the gateway's routes alone until the first Sync. The
+// error joins a [*clusterparts.FieldError] for each invalid field in cfg.
 func NewController(cfg Config) (*Controller, error) {
 	options, err := checkOptions(cfg.Options)
 	if cfg.Gateway == nil {
@@ -77,15 +78,23 @@ func NewController(cfg Config) (*Controller, error) {
 		options.Advertise = findHostAddresses()
 	}
 	return &Controller{
-		gateway: cfg.Gateway, options: options, log: cfg.Logger, changed: make(chan struct{}, 1), closed: make(chan struct{}),
-		objects: map[string]Object{}, refused: map[string]Object{}, services: map[string]clusterparts.Service{}, isStale: true,
-		published: map[string]Status{}, warnings: map[string][]clusterparts.FieldError{},
-		rejected: validation.NewRejections(cfg.Logger, "object refused; its last valid value stays"),
+		gateway:   cfg.Gateway,
+		options:   options,
+		log:       cfg.Logger,
+		changed:   make(chan struct{}, 1),
+		closed:    make(chan struct{}),
+		objects:   map[string]Object{},
+		refused:   map[string]Object{},
+		services:  map[string]clusterparts.Service{},
+		isStale:   true,
+		published: map[string]Status{},
+		warnings:  map[string][]clusterparts.FieldError{},
+		rejected:  validation.NewRejections(cfg.Logger, "object refused; its last valid value stays"),
 	}, nil
 }
 
-// SetObject adds or replaces an object; the next Sync serves it. For an invalid one it returns [Object.Err], and the last valid
-// value stays.
+// SetObject adds or replaces an object; the next Sync serves it. For an invalid one it returns [Object.Err], and the
+// last valid value stays.
 func (c *Controller) SetObject(o Object) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -97,7 +106,8 @@ func (c *Controller) SetObject(o Object) error {
 	}
 	key := o.Key()
 	earlier, wasRefused := c.refused[key]
-	if wasRefused && earlier.decoded.objectID != o.decoded.objectID { // slashes in invalid names can give two objects one key
+	if wasRefused && earlier.decoded.objectID != o.decoded.objectID {
+		// Slashes in invalid names can give two objects one key.
 		c.isStale, c.changes = true, nil
 	}
 	if err := c.rejected.Record(key, o.Err()); err != nil {
@@ -129,8 +139,8 @@ func (c *Controller) DeleteObject(key string) error {
 	return nil
 }
 
-// SetService hands a service on to the gateway, which uses its endpoints at once. Only a new service, or a change of its ports,
-// its ExternalName or an annotation that guards it, makes the next Sync build the routes again.
+// SetService hands a service on to the gateway, which uses its endpoints at once. Only a new service, or a change of
+// its ports, its ExternalName or an annotation that guards it, makes the next Sync build the routes again.
 // Errors are those of [gateway.Gateway.SetService].
 func (c *Controller) SetService(s clusterparts.Service) error {
 	if c.isClosed() {
@@ -143,9 +153,14 @@ func (c *Controller) SetService(s clusterparts.Service) error {
 	defer c.mu.Unlock()
 	old, had := c.services[s.Key()]
 	guards := guardsOfService(&s)
-	if !had || old.ExternalName != s.ExternalName || !slices.Equal(old.Ports, s.Ports) || !maps.Equal(old.Annotations, guards) {
+	if !had || old.ExternalName != s.ExternalName || !slices.Equal(old.Ports, s.Ports) ||
+		!maps.Equal(old.Annotations, guards) {
 		c.services[s.Key()] = clusterparts.Service{
-			Namespace: s.Namespace, Name: s.Name, ExternalName: s.ExternalName, Ports: slices.Clone(s.Ports), Annotations: guards,
+			Namespace:    s.Namespace,
+			Name:         s.Name,
+			ExternalName: s.ExternalName,
+			Ports:        slices.Clone(s.Ports),
+			Annotations:  guards,
 		}
 		c.markChanged(objectID{kindService, s.Namespace, s.Name})
 	}
@@ -169,8 +184,8 @@ func (c *Controller) DeleteService(key string) error {
 	return nil
 }
 
-// SetExtendSpec replaces Options.ExtendSpec, with none if extend is nil, and makes the next Sync translate all objects again. Call it
-// also, with the same function, when something has changed that a function among the Options depends on.
+// SetExtendSpec replaces Options.ExtendSpec, with none if extend is nil, and makes the next Sync translate all objects
+// again. Call it also, with the same function, when something has changed that a function among the Options depends on.
 // The only error is that the Controller is closed.
 func (c *Controller) SetExtendSpec(extend func(*gateway.Spec) error) error {
 	c.mu.Lock()
@@ -196,13 +211,14 @@ func (c *Controller) markChanged(id objectID) {
 
 func (c *Controller) wakeFollower() { chans.Signal(c.changed) }
 
-// Sync makes the gateway serve the objects and services as they are now, and then publishes their status as complete up to
-// revision rev, which may be 0. Without a change it costs nothing, except that it tries again to bind what could not be bound.
-// Changes of HTTPRoutes, GRPCRoutes, Ingresses and services mostly cost what the routes of their hosts cost; DESIGN.md has the limits.
+// Sync makes the gateway serve the objects and services as they are now, and then publishes their status as complete up
+// to revision rev, which may be 0. Without a change it costs nothing, except that it tries again to bind what could not
+// be bound. Changes of HTTPRoutes, GRPCRoutes, Ingresses and services mostly cost what the routes of their hosts cost;
+// DESIGN.md has the limits.
 //
-// A bad object or an address that cannot be bound is no error: it shows in the status or in Warnings, and all else is served. After
-// an error, which comes from ExtendSpec, from options that do not fit the gateway, or from a closed gateway, the old routes and
-// statuses stay.
+// A bad object or an address that cannot be bound is no error: it shows in the status or in Warnings, and all else is
+// served. After an error, which comes from ExtendSpec, from options that do not fit the gateway, or from a closed
+// gateway, the old routes and statuses stay.
 func (c *Controller) Sync(rev uint64) error { return c.syncRoutes(rev, 0) }
 
 // syncRoutes tries failed addresses again only if the last try is at least rebindAfter ago.
@@ -230,7 +246,11 @@ func (c *Controller) takeSnapshot() (Snapshot, Options) {
 	c.isStale, c.changes = false, nil
 	objects := slices.AppendSeq(make([]Object, 0, len(c.objects)+len(c.refused)), maps.Values(c.objects))
 	services := slices.AppendSeq(make([]clusterparts.Service, 0, len(c.services)), maps.Values(c.services))
-	return Snapshot{Objects: slices.AppendSeq(objects, maps.Values(c.refused)), Services: services, Time: time.Now()}, c.options
+	return Snapshot{
+		Objects:  slices.AppendSeq(objects, maps.Values(c.refused)),
+		Services: services,
+		Time:     time.Now(),
+	}, c.options
 }
 
 // takeChanges is false if all must be translated again.
@@ -253,15 +273,17 @@ func (c *Controller) takeChanges() (changes map[objectID]change, ok bool) {
 	return changes, true
 }
 
-// Follow's timing. The delay gathers the objects of one write, and the interval is for ports that another program lets go of.
+// Follow's timing. The delay gathers the objects of one write, and the interval is for ports that another program lets
+// go of.
 const (
 	gatherDelay   = 10 * time.Millisecond
 	retryInterval = 5 * time.Second
 )
 
-// Follow takes objects and services from watches. Once both are synced it calls Sync after each change, with or without a revision;
-// changes that come close together are applied together. It returns nil when ctx ends, and an error if a watch fails or if the
-// Controller or the gateway is closed. Other errors of Sync are logged, and it is tried again every 5 s.
+// Follow takes objects and services from watches. Once both are synced it calls Sync after each change, with or without
+// a revision; changes that come close together are applied together. It returns nil when ctx ends, and an error if a
+// watch fails or if the Controller or the gateway is closed. Other errors of Sync are logged, and it is tried again
+// every 5 s.
 //
 // Call it once: a second call would not delete what has disappeared in between.
 func (c *Controller) Follow(
@@ -325,11 +347,12 @@ func (c *Controller) syncChanges(ctx context.Context, revisions <-chan uint64) e
 	}
 }
 
-// Status returns the status of the object with that [Key], if it has one; see [Translation]. A status is given out only when the
-// gateway already serves what it says.
+// Status returns the status of the object with that [Key], if it has one; see [Translation]. A status is given out only
+// when the gateway already serves what it says.
 func (c *Controller) Status(key string) (Status, bool) { return c.statuses.Get(key) }
 
-// Watch is the [clusterparts.Watch] of all statuses. It sends one only if it has changed, and Synced after the first Sync.
+// Watch is the [clusterparts.Watch] of all statuses. It sends one only if it has changed, and Synced after the first
+// Sync.
 func (c *Controller) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Status], error] {
 	return c.statuses.Watch(ctx)
 }
@@ -361,7 +384,8 @@ func (c *Controller) Stats() Stats {
 	return Stats{len(c.objects), len(c.services), len(c.refused), c.rejected.Total(), c.reloads}
 }
 
-// Close waits for a Sync in progress, and ends Follow and all watches with [clusterparts.ErrClosed]. The gateway goes on serving.
+// Close waits for a Sync in progress, and ends Follow and all watches with [clusterparts.ErrClosed]. The gateway goes
+// on serving.
 func (c *Controller) Close() error {
 	c.applying.Lock()
 	defer c.applying.Unlock()

@@ -68,7 +68,9 @@ func (c *Controller) applyAll(rev uint64) error {
 func (c *Controller) applySnapshot(snapshot Snapshot, options Options) (*Translation, error) {
 	before := c.listenErrors
 	translation, err := c.serveBindable(snapshot, options)
-	if err != nil || len(c.listenErrors) == 0 || maps.EqualFunc(before, c.listenErrors, func(_, _ error) bool { return true }) {
+	if err != nil || len(c.listenErrors) == 0 || maps.EqualFunc(before, c.listenErrors, func(_, _ error) bool {
+		return true
+	}) {
 		return translation, err
 	}
 	// A socket of the old routes, which is closed now, may have been in the way.
@@ -119,7 +121,8 @@ func collectListenErrors(byListener map[string]error, err error) {
 	}
 }
 
-// compileTranslation makes a route that a hook has spoiled answer 500, since hooks may pass on what a manifest's annotations say.
+// compileTranslation makes a route that a hook has spoiled answer 500, since hooks may pass on what a manifest's
+// annotations say.
 func compileTranslation(t *Translation) (*gateway.Routes, error) {
 	routes, err := gateway.NewRoutes(t.Spec)
 	if err == nil {
@@ -155,7 +158,8 @@ func (c *Controller) publishStatuses(statuses map[string]Status, keys iter.Seq[s
 	}
 }
 
-// recordWarnings replaces the warnings of some objects. It logs those that are new, except the faults that SetObject has logged.
+// recordWarnings replaces the warnings of some objects. It logs those that are new, except the faults that SetObject
+// has logged.
 func (c *Controller) recordWarnings(warnings []clusterparts.FieldError, objects []string, isReload bool) {
 	c.mu.Lock()
 	logged, isReplaced := map[clusterparts.FieldError]bool{}, map[string]bool{}

@@ -99,7 +99,8 @@ func TestTakenPortStopsOnlyItsListener(t *testing.T) {
 func TestGatewayMovesFromAllAddressesToOne(t *testing.T) {
 	b := newTestbed(t, Options{})
 	b.apply(plainGateway)
-	b.apply(gatewayDocument("gw", "addresses: [{value: "+b.net.Host("gateway").Addr().String()+"}], listeners: ["+httpListener+"]"))
+	b.apply(gatewayDocument("gw",
+		"addresses: [{value: "+b.net.Host("gateway").Addr().String()+"}], listeners: ["+httpListener+"]"))
 	b.expectFacts("gw Programmed=True Programmed")
 	b.expectAnswers("http://x/ => 404")
 }
@@ -141,7 +142,8 @@ func TestHooksSpoilOnlyTheirRoute(t *testing.T) {
 	}
 	b.apply(plainGateway + route("good", "Rule") + route("refused", "Rule") + route("spoiled", "no header"))
 	b.expectAnswers("http://refused/ => 500", "http://spoiled/ => 500")
-	if answer, response := b.send("http://good/"); answer != "a" || response.Header.Get("Rule") != "main" || len(b.Warnings()) != 2 {
+	answer, response := b.send("http://good/")
+	if answer != "a" || response.Header.Get("Rule") != "main" || len(b.Warnings()) != 2 {
 		t.Errorf("got %s with %v, and the warnings %v", answer, response.Header, b.Warnings())
 	}
 }
@@ -192,7 +194,8 @@ func TestFollow(t *testing.T) {
 
 		put(withGeneration(plainGateway, "2"))
 		after := expectEvents("Put Gateway/default/gw;").Value.Conditions.Find("Programmed")
-		if after.Status != "True" || after.ObservedGeneration != 2 || !after.LastTransitionTime.Equal(before.LastTransitionTime) {
+		if after.Status != "True" || after.ObservedGeneration != 2 ||
+			!after.LastTransitionTime.Equal(before.LastTransitionTime) {
 			t.Errorf("%+v became %+v", before, after)
 		}
 		put(document("HTTPRoute lost", ""))

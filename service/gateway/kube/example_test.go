@@ -43,8 +43,10 @@ func ExampleController() {
 	}
 	defer gw.Close()
 	controller, err := kube.NewController(kube.Config{Gateway: gw, Options: kube.Options{
-		ClassName:  "public",
-		Addresses:  func(_, _ string) ([]netip.Addr, error) { return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil },
+		ClassName: "public",
+		Addresses: func(_, _ string) ([]netip.Addr, error) {
+			return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
+		},
 		ListenPort: func(uint16) uint16 { return 0 },
 	}})
 	if err != nil {
@@ -79,8 +81,10 @@ func ExampleController() {
 // Translate needs no gateway, so it can check manifests before they are rolled out. A hook adds what they cannot say.
 func ExampleTranslate() {
 	translation, err := kube.Translate(kube.Snapshot{
-		Objects:  decode(gatewayManifest, routeManifest),
-		Services: []clusterparts.Service{{Namespace: "default", Name: "web", Ports: []clusterparts.ServicePort{{Port: 80}}}},
+		Objects: decode(gatewayManifest, routeManifest),
+		Services: []clusterparts.Service{
+			{Namespace: "default", Name: "web", Ports: []clusterparts.ServicePort{{Port: 80}}},
+		},
 	}, kube.Options{
 		ClassName: "public",
 		ExtendRoute: func(_ kube.Object, rule string, route *gateway.Route) error {

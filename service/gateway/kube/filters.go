@@ -62,7 +62,9 @@ func (b *ruleBuilder) refuseFilter(path string, f *filterSpec) string {
 
 func (b *ruleBuilder) buildHeaderChanges(path string, m *headerModifier) *gateway.HeaderChanges {
 	return &gateway.HeaderChanges{
-		Set: b.buildHeaderValues(path+".set", m.Set), Add: b.buildHeaderValues(path+".add", m.Add), Remove: toStrings(m.Remove),
+		Set:    b.buildHeaderValues(path+".set", m.Set),
+		Add:    b.buildHeaderValues(path+".add", m.Add),
+		Remove: toStrings(m.Remove),
 	}
 }
 
@@ -96,14 +98,22 @@ func (s *rewriteSpec) toRewrite() *gateway.Rewrite {
 func (s *redirectSpec) toRedirect() *gateway.Redirect {
 	change := s.toRewrite()
 	return &gateway.Redirect{
-		Status: int(*s.StatusCode), Scheme: string(s.Scheme), Port: uint16(s.Port), Host: change.Host, Path: change.Path,
+		Status: int(*s.StatusCode),
+		Scheme: string(s.Scheme),
+		Port:   uint16(s.Port),
+		Host:   change.Host,
+		Path:   change.Path,
 		Prefix: change.Prefix,
 	}
 }
 
 func (s *corsSpec) toCORS() *gateway.CORS {
 	return &gateway.CORS{
-		Origins: toStrings(s.AllowOrigins), Methods: toStrings(s.AllowMethods), Headers: toStrings(s.AllowHeaders),
-		ExposeHeaders: toStrings(s.ExposeHeaders), Credentials: s.AllowCredentials, MaxAge: time.Duration(*s.MaxAge) * time.Second,
+		Origins:       toStrings(s.AllowOrigins),
+		Methods:       toStrings(s.AllowMethods),
+		Headers:       toStrings(s.AllowHeaders),
+		ExposeHeaders: toStrings(s.ExposeHeaders),
+		Credentials:   s.AllowCredentials,
+		MaxAge:        time.Duration(*s.MaxAge) * time.Second,
 	}
 }

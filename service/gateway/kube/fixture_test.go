@@ -33,7 +33,8 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// document writes a manifest. id is "Kind name" or "Kind namespace/name", and may end in " @year" for the creation time.
+// document writes a manifest. id is "Kind name" or "Kind namespace/name", and may end in " @year" for the creation
+// time.
 func document(id, spec string) string {
 	fields := strings.Fields(id)
 	namespace, name, ok := strings.Cut(fields[1], "/")
@@ -52,7 +53,8 @@ func gatewayDocument(id, spec string) string {
 	return document("Gateway "+id, "gatewayClassName: ours, "+spec)
 }
 
-var plainGateway = gatewayDocument("gw", "listeners: [{name: http, port: 80, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}}]")
+var plainGateway = gatewayDocument("gw",
+	"listeners: [{name: http, port: 80, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}}]")
 
 func routeDocument(id, spec string) string {
 	return document(id, "parentRefs: [{name: gw, namespace: default}], "+spec)
@@ -73,7 +75,8 @@ func secretDocument(namespace, name string, hosts ...string) string {
 var keyDocuments = sync.OnceValue(func() string {
 	bundle, _, err := authority().PEM()
 	return secretDocument("default", "tls", "www.example.com", "secure.example.com") +
-		must(fmt.Sprintf("\n---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: ca}, data: {ca.crt: %q}}", bundle), err)
+		must(fmt.Sprintf("\n---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: ca}, data: {ca.crt: %q}}", bundle),
+			err)
 })
 
 func everything() string {
@@ -101,7 +104,9 @@ func decodeAll(text string) (objects []Object) {
 func newService(key string) clusterparts.Service {
 	namespace, name, _ := strings.Cut(key, "/")
 	return clusterparts.Service{Namespace: namespace, Name: name, Ports: []clusterparts.ServicePort{
-		{Name: "http", Port: 80}, {Name: "dns", Port: 53, Protocol: clusterparts.UDP}, {Name: "https", Port: 443, AppProtocol: "https"},
+		{Name: "http", Port: 80},
+		{Name: "dns", Port: 53, Protocol: clusterparts.UDP},
+		{Name: "https", Port: 443, AppProtocol: "https"},
 	}}
 }
 
@@ -180,7 +185,8 @@ func describe(translation *Translation) (lines []string) {
 	return lines
 }
 
-// expectFacts wants each fact among the lines of describe. For one that begins with "!", no line may begin with the rest.
+// expectFacts wants each fact among the lines of describe. For one that begins with "!", no line may begin with the
+// rest.
 func expectFacts(t *testing.T, translation *Translation, facts ...string) {
 	t.Helper()
 	lines := describe(translation)
@@ -276,8 +282,8 @@ func (b *testbed) apply(text string) {
 	}
 }
 
-// send takes "[METHOD] URL [Name:value ...]", with "+" for a space in a value. The answer is the service's name, or else the status
-// code or "error".
+// send takes "[METHOD] URL [Name:value ...]", with "+" for a space in a value. The answer is the service's name, or
+// else the status code or "error".
 func (b *testbed) send(line string) (answer string, response *http.Response) {
 	fields := strings.Fields(line)
 	if strings.Contains(fields[0], "://") {
@@ -319,5 +325,6 @@ func (b *testbed) trustAuthority() {
 
 func (b *testbed) expectFacts(facts ...string) {
 	b.t.Helper()
-	expectFacts(b.t, &Translation{Statuses: must(clusterparts.Collect(b.t.Context(), b.Watch)), Warnings: b.Warnings()}, facts...)
+	expectFacts(b.t, &Translation{Statuses: must(clusterparts.Collect(b.t.Context(), b.Watch)), Warnings: b.Warnings()},
+		facts...)
 }

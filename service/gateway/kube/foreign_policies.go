@@ -12,8 +12,8 @@ import (
 // foreignPolicy is the body of an object of an unknown kind that attaches to what is served here.
 type foreignPolicy struct{ Targets []foreignTarget }
 
-// foreignTarget has a name, or else selects by labels. Its group is not compared, and nor are matchExpressions: to take too much
-// for guarded is the safe error.
+// foreignTarget has a name, or else selects by labels. Its group is not compared, and nor are matchExpressions: to take
+// too much for guarded is the safe error.
 type foreignTarget struct {
 	Kind        string            `json:"kind"`
 	Namespace   string            `json:"namespace"`
@@ -23,7 +23,8 @@ type foreignTarget struct {
 }
 
 var targetKinds = []string{
-	kindGatewayClass, kindGateway, kindListenerSet, kindHTTPRoute, kindGRPCRoute, kindTLSRoute, kindTCPRoute, kindUDPRoute, kindIngress,
+	kindGatewayClass, kindGateway, kindListenerSet, kindHTTPRoute, kindGRPCRoute, kindTLSRoute, kindTCPRoute,
+	kindUDPRoute, kindIngress,
 	kindService,
 }
 
@@ -32,7 +33,8 @@ var harmlessPolicies = strings.Fields(`HealthCheckPolicy.networking.gke.io Healt
 	ObservabilityPolicy.gateway.nginx.org UpstreamSettingsPolicy.gateway.nginx.org Telemetry.telemetry.istio.io DNSPolicy.kuadrant.io
 	TLSPolicy.kuadrant.io XBackendTrafficPolicy.gateway.networking.x-k8s.io BackendLBPolicy.gateway.networking.k8s.io Canary.flagger.app`)
 
-// decodeForeignPolicy returns nil if the object attaches to nothing of ours. Its schema is unknown, so nothing in it is an error.
+// decodeForeignPolicy returns nil if the object attaches to nothing of ours. Its schema is unknown, so nothing in it is
+// an error.
 func decodeForeignPolicy(data []byte, given, typ manifest.TypeMeta) *object {
 	var document struct {
 		Metadata struct{ Namespace, Name string }
@@ -57,7 +59,10 @@ func decodeForeignPolicy(data []byte, given, typ manifest.TypeMeta) *object {
 	}
 	id := objectID{typ.Kind + "." + group, namespace, document.Metadata.Name}
 	return &object{
-		objectID: id, key: Key(id.kind, id.namespace, id.name), body: &foreignPolicy{targets}, manifest: compactManifest(data, given, typ),
+		objectID: id,
+		key:      Key(id.kind, id.namespace, id.name),
+		body:     &foreignPolicy{targets},
+		manifest: compactManifest(data, given, typ),
 	}
 }
 
@@ -84,7 +89,11 @@ func (t *translator) indexForeignPolicies() {
 		for _, target := range o.body.(*foreignPolicy).Targets {
 			id := objectID{target.Kind, target.Namespace, target.Name}
 			r := &refusal{source: o, path: "spec", reason: "is not enforced, and may restrict access to " + id.String()}
-			t.attachedPolicies[id] = append(t.attachedPolicies[id], attachedPolicy{target, r, slices.Contains(harmlessPolicies, o.kind)})
+			t.attachedPolicies[id] = append(t.attachedPolicies[id], attachedPolicy{
+				target,
+				r,
+				slices.Contains(harmlessPolicies, o.kind),
+			})
 		}
 	}
 }
@@ -97,7 +106,8 @@ func (t *translator) policiesOn(id objectID, labels map[string]string, section s
 	for _, p := range slices.Concat(t.attachedPolicies[id], t.attachedPolicies[objectID{id.kind, id.namespace, ""}]) {
 		isTarget := p.SectionName == "" || p.SectionName == section
 		for key, value := range p.MatchLabels {
-			isTarget = isTarget && (id.kind == kindService || labels[key] == value) // a Controller does not keep a service's labels
+			// A Controller does not keep a service's labels.
+			isTarget = isTarget && (id.kind == kindService || labels[key] == value)
 		}
 		if isTarget && p.isHarmless {
 			t.noteShared(p.refusal)
@@ -117,8 +127,10 @@ func (t *translator) policiesOn(id objectID, labels map[string]string, section s
 func (t *translator) policiesAbove(listeners []*listenerState) (refusals []*refusal) {
 	for _, l := range listeners {
 		g := l.owner.gateway
-		refusals = slices.Concat(refusals, l.owner.refusals, t.policiesOn(l.owner.objectID, l.owner.labels, string(l.spec.Name)),
-			t.policiesOn(g.objectID, g.labels, ""), t.policiesOn(objectID{kindGatewayClass, "", string(g.spec.GatewayClassName)}, nil, ""))
+		refusals = slices.Concat(refusals, l.owner.refusals,
+			t.policiesOn(l.owner.objectID, l.owner.labels, string(l.spec.Name)),
+			t.policiesOn(g.objectID, g.labels, ""),
+			t.policiesOn(objectID{kindGatewayClass, "", string(g.spec.GatewayClassName)}, nil, ""))
 	}
 	return refusals
 }
@@ -130,7 +142,8 @@ func (t *translator) checkServiceGuards(id objectID, portName string) *problem {
 	}
 	for _, key := range serviceGuards {
 		if _, has := t.services[id].Annotations[key]; has && !t.isWaived(key, id) {
-			return problemf("RefNotPermitted", "%v has the annotation %s, which may restrict access in another controller", id, key)
+			return problemf("RefNotPermitted",
+				"%v has the annotation %s, which may restrict access in another controller", id, key)
 		}
 	}
 	return nil

@@ -10,7 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// checkAmong puts a manifest in the place of one of the objects. Whatever it holds, the gateway must take the translation.
+// checkAmong puts a manifest in the place of one of the objects. Whatever it holds, the gateway must take the
+// translation.
 func checkAmong(t *testing.T, objects []Object, index int, data []byte) {
 	defer func() {
 		if t.Failed() {
@@ -47,15 +48,20 @@ func FuzzManifest(f *testing.F) {
 
 // oddValues lie at the edges of what the API server or the gateway takes.
 var oddValues = []any{
-	nil, 0, 1, -1, 53, 80, 443, 8000, 8001, 65536, 1<<31 - 1, true, []any{}, []any{nil}, []any{map[string]any{}}, map[string]any{},
-	"", "*", "0", "a", "A", "a b", "é", "\x00", "-", "/", "//", "/a/", "/%2e", "/%2E%2e/a", "/..;/a", "/a%5c..", "/%00", "/a?b",
+	nil, 0, 1, -1, 53, 80, 443, 8000, 8001, 65536, 1<<31 - 1, true, []any{}, []any{nil}, []any{map[string]any{}},
+	map[string]any{},
+	"", "*", "0", "a", "A", "a b", "é", "\x00", "-", "/", "//", "/a/", "/%2e", "/%2E%2e/a", "/..;/a", "/a%5c..", "/%00",
+	"/a?b",
 	"/a#b", "/%", `/\..`,
-	`\Qa`, "a)|(b", "(?i)a", "^$", "a{1000}", "Host", "content-length", "Connection", "te", "0s", "99999h99999h", "0.0.0.0", "::",
+	`\Qa`, "a)|(b", "(?i)a", "^$", "a{1000}", "Host", "content-length", "Connection", "te", "0s", "99999h99999h",
+	"0.0.0.0", "::",
 	"::ffff:127.0.0.1",
-	"1.2.3.4", "*.1.2.3.4", "https://*", "http://-", "http://a:99999", "HTTP", "HTTPS", "TLS", "TCP", "UDP", "Exact", "RegularExpression",
+	"1.2.3.4", "*.1.2.3.4", "https://*", "http://-", "http://a:99999", "HTTP", "HTTPS", "TLS", "TCP", "UDP", "Exact",
+	"RegularExpression",
 }
 
-// collectSlots appends a function for each place in a document that puts a value there, and collects the values by field.
+// collectSlots appends a function for each place in a document that puts a value there, and collects the values by
+// field.
 func collectSlots(value any, name string, slots *[]func(pick func(name string) any), byName map[string][]any) {
 	byName[name] = append(byName[name], value)
 	switch value := value.(type) {
@@ -72,8 +78,8 @@ func collectSlots(value any, name string, slots *[]func(pick func(name string) a
 	}
 }
 
-// newMutator returns a function that changes a few fields of one manifest, to odd values or to those that the field has elsewhere.
-// This gets past the decoder far more often than changing bytes does.
+// newMutator returns a function that changes a few fields of one manifest, to odd values or to those that the field has
+// elsewhere. This gets past the decoder far more often than changing bytes does.
 func newMutator() func(t *testing.T, seed uint64) {
 	text := everything()
 	objects, documents := decodeAll(text), splitDocuments(text)

@@ -68,7 +68,8 @@ func (t *translator) translateGatewayClasses() map[string]*problem {
 	return classes
 }
 
-// translateGateways lets listeners claim their ports in the order of precedence: those of all Gateways, then those of ListenerSets.
+// translateGateways lets listeners claim their ports in the order of precedence: those of all Gateways, then those of
+// ListenerSets.
 func (t *translator) translateGateways() {
 	classes := t.translateGatewayClasses()
 	for _, o := range t.byKind[kindGateway] {
@@ -180,7 +181,8 @@ func (t *translator) translateListenerSet(o *object) {
 	case o.err != nil:
 		set.rejection = problemIfInvalid(o, "Invalid")
 	case !t.admitsNamespace(&g.spec.AllowedListeners.Namespaces, g.object, o.namespace):
-		set.rejection = problemf("NotAllowed", "spec.allowedListeners of %v does not admit namespace %s", id, o.namespace)
+		set.rejection = problemf("NotAllowed", "spec.allowedListeners of %v does not admit namespace %s",
+			id, o.namespace)
 	case g.rejection != nil:
 		set.rejection = problemf("ParentNotAccepted", "%v is not accepted", id)
 	default:
@@ -206,7 +208,8 @@ func (t *translator) reportGateways() {
 			status.Addresses = t.advertisedAddresses(g.boundAddresses())
 		}
 		if g.err == nil {
-			status.Conditions = append(status.Conditions, t.newCondition(g.object, conditionResolvedRefs, g.unresolvedReference()))
+			status.Conditions = append(status.Conditions,
+				t.newCondition(g.object, conditionResolvedRefs, g.unresolvedReference()))
 		}
 		if g.allowsInsecureFallback() {
 			status.Conditions = append(status.Conditions, t.newTrueCondition(g.object, "InsecureFrontendValidationMode",
@@ -300,7 +303,11 @@ func (g *gatewayState) clientValidationFor(port portNumber) *clientValidation {
 
 func (g *gatewayState) allowsInsecureFallback() bool {
 	frontend := g.spec.TLS.Frontend
-	isInsecure := func(c *frontendConfig) bool { return c.Validation != nil && c.Validation.Mode == allowInsecureFallback }
+	isInsecure := func(c *frontendConfig) bool {
+		return c.Validation != nil && c.Validation.Mode == allowInsecureFallback
+	}
 	return g.err == nil && frontend != nil &&
-		(isInsecure(frontend.Default) || slices.ContainsFunc(frontend.PerPort, func(p portTLS) bool { return isInsecure(p.TLS) }))
+		(isInsecure(frontend.Default) || slices.ContainsFunc(frontend.PerPort, func(p portTLS) bool {
+			return isInsecure(p.TLS)
+		}))
 }

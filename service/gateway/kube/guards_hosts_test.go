@@ -17,9 +17,12 @@ func TestClientCertificatesOfACanaryHoldForItsHost(t *testing.T) {
 	b := newNginxTestbed(t, Options{})
 	manifests := authorityDocument() + secretDocument("default", "tls", "*.test")
 	for host, annotation := range map[string]string{
-		"on": "auth-tls-secret=default/ca", "gone": "auth-tls-secret=default/gone", "snippet": "server-snippet=deny all;",
+		"on":      "auth-tls-secret=default/ca",
+		"gone":    "auth-tls-secret=default/gone",
+		"snippet": "server-snippet=deny all;",
 	} {
-		manifests += withTLS(ingressOf(host+"-main", host+".test Prefix / a"), "tls") + ingressOf(host+"-canary", host+".test Prefix / b", "canary=true", annotation)
+		manifests += withTLS(ingressOf(host+"-main", host+".test Prefix / a"), "tls") +
+			ingressOf(host+"-canary", host+".test Prefix / b", "canary=true", annotation)
 	}
 	b.apply(manifests)
 	b.expectAnswers("https://on.test/ => 400", "https://gone.test/ => 500", "https://snippet.test/ => a")
@@ -32,7 +35,8 @@ func TestValuesInAnotherCaseLiftNoGuard(t *testing.T) {
 	b := newNginxTestbed(t, Options{})
 	b.apply(authorityDocument() + secretDocument("default", "tls", "*.test") +
 		ingressOf("any", "any Prefix / a", "satisfy=Any", "whitelist-source-range=0.0.0.0/0", loginURL) +
-		withTLS(ingressOf("verified", "off.test Prefix / a", "auth-tls-secret=default/ca", "auth-tls-verify-client=Off"), "tls"))
+		withTLS(ingressOf("verified", "off.test Prefix / a",
+			"auth-tls-secret=default/ca", "auth-tls-verify-client=Off"), "tls"))
 	b.expectAnswers("http://any/ => 401", "http://any/ Token:t => a", "https://off.test/ => 400")
 }
 
@@ -41,11 +45,14 @@ func TestGuardedWinsAmongExpressionsAndDefaultBackends(t *testing.T) {
 	fallback := func(id, rules string, annotations ...string) string {
 		return annotated(document("Ingress "+id, "defaultBackend: "+serviceBackend("a")+rules), annotations...)
 	}
-	b.apply(ingressOf("a", "regex ImplementationSpecific /x a", "use-regex=true") + ingressOf("b", "regex Prefix /x b", loginURL) +
-		fallback("c", ", rules: [{host: own}]") + fallback("d", ", rules: [{host: own}]", loginURL) + fallback("e", "") + fallback("f", "", loginURL) +
+	b.apply(ingressOf("a", "regex ImplementationSpecific /x a", "use-regex=true") + ingressOf("b", "regex Prefix /x b",
+		loginURL) +
+		fallback("c", ", rules: [{host: own}]") + fallback("d", ", rules: [{host: own}]", loginURL) +
+		fallback("e", "") + fallback("f", "", loginURL) +
 		fallback("old @2020", ", rules: [{host: aged}]") + fallback("young @2021", ", rules: [{host: aged}]", loginURL))
 	b.expectAnswers("http://regex/x/y => 401", "http://own/ => 401", "http://other/ => 401", "http://aged/ => a")
-	b.expectFacts("warning Ingress default/a spec.rules[0].http.paths[0].path", "warning Ingress default/c spec.defaultBackend",
+	b.expectFacts("warning Ingress default/a spec.rules[0].http.paths[0].path",
+		"warning Ingress default/c spec.defaultBackend",
 		"warning Ingress default/e spec.defaultBackend")
 }
 
@@ -53,12 +60,15 @@ func TestOtherPathsOfAGuardedHostDoNotGoToAWildcard(t *testing.T) {
 	b := newNginxTestbed(t, Options{})
 	b.apply(ingressOf("wild", "*.test Prefix / a") + ingressOf("private", "private.test Prefix /admin a", loginURL) +
 		ingressOf("solver", "shop.test Exact "+acmePath+"/token c", "whitelist-source-range=0.0.0.0/0,::/0") +
-		annotated(document("Ingress empty", "rules: [{host: empty.test, http: {paths: [{pathType: ImplementationSpecific, backend: "+
-			serviceBackend("b")+"}]}}]"), loginURL))
-	b.expectAnswers("http://private.test/admin => 401", "http://private.test/Admin => 404", "http://shop.test/ => a", "http://empty.test/ => 401")
+		annotated(document("Ingress empty",
+			"rules: [{host: empty.test, http: {paths: [{pathType: ImplementationSpecific, backend: "+
+				serviceBackend("b")+"}]}}]"), loginURL))
+	b.expectAnswers("http://private.test/admin => 401", "http://private.test/Admin => 404", "http://shop.test/ => a",
+		"http://empty.test/ => 401")
 }
 
-// startTLSService starts the service "secure", whose certificate is for inner.test. It answers with how many the client has sent.
+// startTLSService starts the service "secure", whose certificate is for inner.test. It answers with how many the client
+// has sent.
 func (b *testbed) startTLSService() {
 	certificate, key, err := authority().Issue("inner.test", time.Hour)
 	host := b.net.Host("secure")
@@ -66,12 +76,16 @@ func (b *testbed) startTLSService() {
 		fmt.Fprint(w, "certificates:", len(r.TLS.PeerCertificates))
 	})}
 	go server.Serve(tls.NewListener(must(host.Listen(b.t.Context(), "tcp", ":8080")), &tls.Config{
-		Certificates: []tls.Certificate{must(tls.X509KeyPair(must(certificate, err), key))}, ClientAuth: tls.RequestClientCert,
+		Certificates: []tls.Certificate{must(tls.X509KeyPair(must(certificate, err), key))},
+		ClientAuth:   tls.RequestClientCert,
 	}))
 	b.t.Cleanup(func() { server.Close() })
 	service := newService("default/secure")
 	service.Slices = []*clusterparts.EndpointSlice{{
-		Namespace: "default", Name: "secure", Service: "secure", Ports: []clusterparts.EndpointPort{{Name: "http", Port: 8080}},
+		Namespace: "default",
+		Name:      "secure",
+		Service:   "secure",
+		Ports:     []clusterparts.EndpointPort{{Name: "http", Port: 8080}},
 		Endpoints: []clusterparts.Endpoint{{Addr: host.Addr(), Ready: true, Serving: true}},
 	}}
 	if err := b.SetService(service); err != nil {
@@ -82,7 +96,11 @@ func (b *testbed) startTLSService() {
 func TestPassthroughDoesNotBypassExtendRoute(t *testing.T) {
 	for _, listeners := range [][]gateway.Listener{{{Addr: ":80"}}, nil} {
 		b := newTestbed(t, Options{
-			IngressListeners: append(listeners, gateway.Listener{Addr: ":443", Protocol: gateway.HTTPS, TLS: &gateway.ServerTLS{}}),
+			IngressListeners: append(listeners, gateway.Listener{
+				Addr:     ":443",
+				Protocol: gateway.HTTPS,
+				TLS:      &gateway.ServerTLS{},
+			}),
 			ExtendRoute: func(_ Object, _ string, route *gateway.Route) error {
 				switch route.Hosts[0] {
 				case "guarded":
@@ -115,11 +133,14 @@ func TestTLSToBackendsHoldsForTheWholeHost(t *testing.T) {
 	})
 	const https = "backend-protocol=HTTPS"
 	for host, name := range map[string]string{"right": "inner.test", "wrong": "other.test"} {
-		manifests += ingressOf(host, host+" Prefix / secure", https, "proxy-ssl-secret=default/mutual", "proxy-ssl-verify=on", "proxy-ssl-name="+name) +
-			ingressOf(host+"-api", host+" Prefix /api secure", https) + ingressOf(host+"-plain", host+" Prefix /plain a")
+		manifests += ingressOf(host, host+" Prefix / secure", https, "proxy-ssl-secret=default/mutual",
+			"proxy-ssl-verify=on", "proxy-ssl-name="+name) +
+			ingressOf(host+"-api", host+" Prefix /api secure", https) +
+			ingressOf(host+"-plain", host+" Prefix /plain a")
 	}
 	b.apply(manifests + ingressOf("alone", "alone Prefix / secure", https))
-	b.expectAnswers("http://right/api => certificates:1", "http://wrong/api => 503", "http://wrong/plain => a", "http://alone/ => certificates:0")
+	b.expectAnswers("http://right/api => certificates:1", "http://wrong/api => 503", "http://wrong/plain => a",
+		"http://alone/ => certificates:0")
 }
 
 func TestClientsForgeNoHeaderThatNginxSets(t *testing.T) {
@@ -140,7 +161,8 @@ func TestGuardThatCannotBeDecodedClosesItsPath(t *testing.T) {
 		"canary":     {prefix + "canary: true}, ", "a"},
 	} {
 		b.apply(ingressOf(host+"-open", host+" Prefix / a"))
-		for _, o := range decodeAll(strings.Replace(ingressOf(host, host+" Prefix /admin b"), "annotations: {}, ", c.metadata, 1)) {
+		for _, o := range decodeAll(strings.Replace(ingressOf(host, host+" Prefix /admin b"), "annotations: {}, ",
+			c.metadata, 1)) {
 			if b.SetObject(o) == nil || b.Sync(0) != nil {
 				t.Fatal("want an invalid object and valid routes")
 			}
@@ -155,7 +177,8 @@ func TestAnnotationsOfAGatewayHoldForItsRoutes(t *testing.T) {
 	port := 80
 	serve := func(name, spec, want string, annotations ...string) {
 		port++
-		b.apply(annotated(gatewayDocument(name, fmt.Sprintf("%slisteners: [{name: x, port: %d, protocol: HTTP}]", spec, port)), annotations...) +
+		b.apply(annotated(gatewayDocument(name, fmt.Sprintf("%slisteners: [{name: x, port: %d, protocol: HTTP}]",
+			spec, port)), annotations...) +
 			document("HTTPRoute "+name, "parentRefs: [{name: "+name+"}], "+backendRules("a")))
 		b.expectAnswers(fmt.Sprintf("http://%s:%d/ => %s", name, port, want))
 	}
@@ -164,7 +187,8 @@ func TestAnnotationsOfAGatewayHoldForItsRoutes(t *testing.T) {
 	serve("infrastructure", "infrastructure: {annotations: {"+sourceRanges+": 192.0.2.0/24}}, ", "500")
 	serve("waived", "", "a", "konghq.com/plugins=acl")
 	serve("harmless", "", "a", "cert-manager.io/issuer=x", "gateway.istio.io/controller-version=5")
-	b.expectFacts("warning Gateway default/kong metadata.annotations.konghq.com/plugins", "!warning Gateway default/harmless")
+	b.expectFacts("warning Gateway default/kong metadata.annotations.konghq.com/plugins",
+		"!warning Gateway default/harmless")
 }
 
 func TestMisspelledAnnotationIsCalledSo(t *testing.T) {

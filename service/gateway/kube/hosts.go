@@ -6,11 +6,12 @@ import (
 	"strings"
 )
 
-// A host pattern is a name, "*." and a name for one or more further labels, or empty for any host. Two patterns have a host in common
-// only if one covers the other.
+// A host pattern is a name, "*." and a name for one or more further labels, or empty for any host. Two patterns have a
+// host in common only if one covers the other.
 
 func coversHost(pattern, other hostname) bool {
-	return pattern == "" || pattern == other || pattern[0] == '*' && strings.HasSuffix(string(other), string(pattern[1:]))
+	return pattern == "" || pattern == other ||
+		pattern[0] == '*' && strings.HasSuffix(string(other), string(pattern[1:]))
 }
 
 // intersectHosts returns the patterns for the hosts that both a listener and a route take.

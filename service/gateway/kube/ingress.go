@@ -82,8 +82,8 @@ func (t *translator) serveIngresses(ingresses []*ingress) {
 	t.addCatchAll(ingresses, hosts)
 }
 
-// selectIngresses returns the Ingresses of this controller, from the oldest. An invalid one is among them if it guards anything
-// or ExtendRoute might, since its requests would otherwise go to an open one.
+// selectIngresses returns the Ingresses of this controller, from the oldest. An invalid one is among them if it guards
+// anything or ExtendRoute might, since its requests would otherwise go to an open one.
 func (t *translator) selectIngresses() (ours []*ingress) {
 	isOurs := map[string]bool{t.options.ClassName: t.options.ClassName != ""}
 	defaultClass := t.options.ClassName
@@ -110,7 +110,8 @@ func (t *translator) selectIngresses() (ours []*ingress) {
 		case served:
 			hasNginxClass := strings.Contains(class, "nginx") || t.options.ControllerName == nginxController
 			in := t.readIngress(o, hasNginxClass)
-			if o.err == nil || in.canary == nil && (in.isGuarded() || in.clients != nil || t.options.ExtendRoute != nil) {
+			if o.err == nil || in.canary == nil &&
+				(in.isGuarded() || in.clients != nil || t.options.ExtendRoute != nil) {
 				ours = append(ours, in)
 			}
 			if invalid != nil && invalid != o {
@@ -161,7 +162,8 @@ func (t *translator) readIngress(o *object, hasNginxClass bool) *ingress {
 	}
 	hasPlain := slices.ContainsFunc(t.options.IngressListeners, func(l gateway.Listener) bool { return l.TLS == nil })
 	if len(in.spec.TLS) > 0 && hasPlain && !in.isNginx && !in.forcesHTTPS && a.text("ssl-redirect") == "" {
-		t.warn(o, "spec.tls", "its hosts are served in plain text too, which ingress-nginx redirects; set ssl-redirect, here or as a default")
+		t.warn(o, "spec.tls",
+			"its hosts are served in plain text too, which ingress-nginx redirects; set ssl-redirect, here or as a default")
 	}
 	return in
 }
@@ -170,14 +172,16 @@ func (t *translator) readIngress(o *object, hasNginxClass bool) *ingress {
 func (t *translator) noteCanaryGuards(in *ingress) {
 	for _, name := range [...]string{"auth-type", "auth-url", "allowlist-source-range", "whitelist-source-range"} {
 		if v, has := in.annotations.values[name]; has {
-			t.note(in.object, "metadata.annotations."+v.key, "a canary has the guards of the main Ingress and not its own, as in ingress-nginx")
+			t.note(in.object, "metadata.annotations."+v.key,
+				"a canary has the guards of the main Ingress and not its own, as in ingress-nginx")
 		}
 	}
 }
 
 // isGuarded reports whether the Ingress lets some request not pass to its backend, for other reasons than its scheme.
 func (in *ingress) isGuarded() bool {
-	return len(in.annotations.refusals) > 0 || hasChecks(&in.access) || in.external != nil || in.settings.RateLimits != nil ||
+	return len(in.annotations.refusals) > 0 || hasChecks(&in.access) || in.external != nil ||
+		in.settings.RateLimits != nil ||
 		in.redirect != nil
 }
 
@@ -185,7 +189,8 @@ func (in *ingress) isGuarded() bool {
 func (in *ingress) isOpen() bool { return !in.isGuarded() && !in.forcesHTTPS }
 
 func hasChecks(a *gateway.Access) bool {
-	return a.HTTPSOnly || a.Certificate != nil || len(a.Allow)+len(a.Deny) > 0 || a.InFlight > 0 || a.Passwords != nil || a.External != nil
+	return a.HTTPSOnly || a.Certificate != nil || len(a.Allow)+len(a.Deny) > 0 || a.InFlight > 0 ||
+		a.Passwords != nil || a.External != nil
 }
 
 func (s *ingressSpec) namedHosts() (hosts []string) {
@@ -207,14 +212,21 @@ func (s *ingressSpec) servedHosts() []string {
 	return hosts
 }
 
-// newIngressBuilder returns what resolves the services of an Ingress. needsPolicy: a port for HTTPS needs a BackendTLSPolicy.
+// newIngressBuilder returns what resolves the services of an Ingress. needsPolicy: a port for HTTPS needs a
+// BackendTLSPolicy.
 func (t *translator) newIngressBuilder(o *object, needsPolicy bool) *ruleBuilder {
 	return &ruleBuilder{
-		translator: t, route: &routeState{object: o}, gateway: &gatewayState{}, protocol: clusterparts.TCP, isHTTP: needsPolicy, usesTLS: true,
+		translator: t,
+		route:      &routeState{object: o},
+		gateway:    &gatewayState{},
+		protocol:   clusterparts.TCP,
+		isHTTP:     needsPolicy,
+		usesTLS:    true,
 	}
 }
 
-// buildIngressBackend returns the backend of a location with the settings of an Ingress, which for a canary is the main one.
+// buildIngressBackend returns the backend of a location with the settings of an Ingress, which for a canary is the main
+// one.
 func (t *translator) buildIngressBackend(l *location, settings gateway.Backend) gateway.Backend {
 	backend := gateway.Backend{Invalid: "a resource as backend is not supported"}
 	if l.ingress.err != nil {
@@ -223,12 +235,15 @@ func (t *translator) buildIngressBackend(l *location, settings gateway.Backend) 
 	if s := l.backend.Service; s != nil {
 		var p *problem
 		b := t.newIngressBuilder(l.ingress.object, settings.TLS == nil)
-		backend, p = b.resolveService(objectID{kindService, l.ingress.namespace, s.Name}, uint16(s.Port.Number), s.Port.Name)
+		backend, p = b.resolveService(objectID{kindService, l.ingress.namespace, s.Name}, uint16(s.Port.Number),
+			s.Port.Name)
 		if p != nil {
 			backend = gateway.Backend{Invalid: p.message}
 		}
 	}
-	if s := l.backend.Service; s != nil && l.ingress.errors.isFallback && t.services[objectID{kindService, l.ingress.namespace, s.Name}] == nil {
+	s := l.backend.Service
+	if s != nil && l.ingress.errors.isFallback &&
+		t.services[objectID{kindService, l.ingress.namespace, s.Name}] == nil {
 		t.warn(l.ingress.object, l.backendField, "its requests go to the default-backend: %s", backend.Invalid)
 		return withSettings(*l.ingress.errors.service, settings)
 	}

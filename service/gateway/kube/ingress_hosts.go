@@ -33,18 +33,19 @@ func (h *virtualHost) names() []string { return append([]string{h.name}, h.alias
 // isGuarded reports whether something holds for all paths of the host.
 func (h *virtualHost) isGuarded() bool { return len(h.refusals) > 0 || h.clients != nil }
 
-// keepsOtherPaths reports whether what no path of the host takes gets 404. It would otherwise go to the routes of a wildcard or of
-// any host, without the checks that ingress-nginx makes for it too.
+// keepsOtherPaths reports whether what no path of the host takes gets 404. It would otherwise go to the routes of a
+// wildcard or of any host, without the checks that ingress-nginx makes for it too.
 func (h *virtualHost) keepsOtherPaths() bool {
 	isGuard := func(l *location) bool {
 		return l.ingress.isNginx && l.ingress.isGuarded() && !strings.HasPrefix(l.path, acmePath)
 	}
 	takesAll := func(l *location) bool { return l.path == "/" && l.pathType != matchExact }
-	return h.name != "" && (h.isGuarded() || slices.ContainsFunc(h.locations, isGuard) && !slices.ContainsFunc(h.locations, takesAll))
+	return h.name != "" && (h.isGuarded() ||
+		slices.ContainsFunc(h.locations, isGuard) && !slices.ContainsFunc(h.locations, takesAll))
 }
 
-// backendSettingsOf gives an Ingress without a proxy-ssl-secret that of the host, as ingress-nginx does. The certificate in it stays
-// in its namespace.
+// backendSettingsOf gives an Ingress without a proxy-ssl-secret that of the host, as ingress-nginx does. The
+// certificate in it stays in its namespace.
 func (h *virtualHost) backendSettingsOf(in *ingress) gateway.Backend {
 	settings, source := in.backend, h.backendTLS
 	if source != nil && settings.TLS != nil && in.annotations.text("proxy-ssl-secret") == "" {
@@ -87,10 +88,15 @@ func (l *location) isRewritten() bool {
 func (l *location) isExpression() bool { return l.ingress.isRegex || l.isRewritten() }
 
 func (t *translator) groupByHost(ingresses []*ingress, listeners []gateway.Listener) *virtualHosts {
-	hosts := &virtualHosts{listeners: listeners, byName: map[string]*virtualHost{}, wildcardsWithClients: t.wildcardsWithClients}
+	hosts := &virtualHosts{
+		listeners:            listeners,
+		byName:               map[string]*virtualHost{},
+		wildcardsWithClients: t.wildcardsWithClients,
+	}
 	for _, in := range ingresses {
 		for i, rule := range in.spec.Rules {
-			if in.canary != nil || in.err != nil && rule.Host != "" && cmp.Or(checkNotIP(rule.Host), checkHostname(rule.Host)) != "" {
+			if in.canary != nil || in.err != nil && rule.Host != "" &&
+				cmp.Or(checkNotIP(rule.Host), checkHostname(rule.Host)) != "" {
 				continue
 			}
 			h := hosts.byName[rule.Host]
@@ -140,10 +146,16 @@ func locationsOfRule(in *ingress, index int) (locations []*location) {
 		return nil
 	}
 	for j := range rule.Paths {
-		if p, field := &rule.Paths[j], indexPath(indexPath("spec.rules", index)+".http.paths", j); strings.HasPrefix(p.Path, "/") {
+		p, field := &rule.Paths[j], indexPath(indexPath("spec.rules", index)+".http.paths", j)
+		if strings.HasPrefix(p.Path, "/") {
 			locations = append(locations, &location{
-				ingress: in, name: indexPath(indexPath(in.key+"/", index), j), pathField: field + ".path", path: p.Path, pathType: p.PathType,
-				backend: &p.Backend, backendField: field + ".backend",
+				ingress:      in,
+				name:         indexPath(indexPath(in.key+"/", index), j),
+				pathField:    field + ".path",
+				path:         p.Path,
+				pathType:     p.PathType,
+				backend:      &p.Backend,
+				backendField: field + ".backend",
 			})
 		}
 	}
@@ -152,7 +164,13 @@ func locationsOfRule(in *ingress, index int) (locations []*location) {
 
 func defaultLocation(in *ingress, suffix string) *location {
 	const field = "spec.defaultBackend"
-	return &location{ingress: in, name: in.key + suffix, pathField: field, backend: in.spec.DefaultBackend, backendField: field}
+	return &location{
+		ingress:      in,
+		name:         in.key + suffix,
+		pathField:    field,
+		backend:      in.spec.DefaultBackend,
+		backendField: field,
+	}
 }
 
 // tieKey is equal for locations that take the same requests.
@@ -179,9 +197,9 @@ func (t *translator) settleTies(h *virtualHost, keyOf func(*location) string) {
 	h.locations = kept
 }
 
-// settleTie returns the older of two locations that take the same requests; the first may be nil. Manifests in files seldom say which
-// that is in the cluster, so where they do not, one that is guarded goes before one that is open, and two with different guards both
-// lose.
+// settleTie returns the older of two locations that take the same requests; the first may be nil. Manifests in files
+// seldom say which that is in the cluster, so where they do not, one that is guarded goes before one that is open, and
+// two with different guards both lose.
 func (t *translator) settleTie(kept, l *location) *location {
 	if kept == nil {
 		return l
@@ -199,8 +217,8 @@ func (t *translator) settleTie(kept, l *location) *location {
 	return kept
 }
 
-// settleFallbacks is settleTie for the defaultBackends of a host. Charts give one to each of their Ingresses, so a tie of open ones
-// is not worth a warning.
+// settleFallbacks is settleTie for the defaultBackends of a host. Charts give one to each of their Ingresses, so a tie
+// of open ones is not worth a warning.
 func (t *translator) settleFallbacks(kept, l *location) *location {
 	if kept != nil && l.ingress.isOpen() {
 		return kept
@@ -222,9 +240,11 @@ func (t *translator) mergeClientAuth(h *virtualHost) {
 			h.clients = c
 		} else if c != nil && !c.equals(h.clients) {
 			if a := h.clients.source.object; isCertainlyOlder(a, in.object) {
-				t.warn(in.object, "metadata.annotations."+nginxPrefix+"auth-tls-secret", "is not honoured: %v is older, and differs", a)
+				t.warn(in.object, "metadata.annotations."+nginxPrefix+"auth-tls-secret",
+					"is not honoured: %v is older, and differs", a)
 			} else {
-				in.annotations.reject("auth-tls-secret", "%v asks for other client certificates, and neither is older", a)
+				in.annotations.reject("auth-tls-secret", "%v asks for other client certificates, and neither is older",
+					a)
 			}
 		}
 	}
@@ -279,7 +299,8 @@ func (c *clientAuth) equals(other *clientAuth) bool {
 		a.Subject == b.Subject && a.Intermediates == b.Intermediates
 }
 
-// findPassthrough refuses where a guard would be bypassed: ingress-nginx passes through only with a flag, and enforces it without.
+// findPassthrough refuses where a guard would be bypassed: ingress-nginx passes through only with a flag, and enforces
+// it without.
 func (h *virtualHost) findPassthrough() {
 	i := slices.IndexFunc(h.locations, func(l *location) bool { return l.ingress.isPassthrough && l.path == "/" })
 	for _, in := range h.ingresses {
@@ -301,12 +322,16 @@ func (t *translator) attachCanary(in *ingress, hosts *virtualHosts) {
 	for i, rule := range in.spec.Rules {
 		main := cmp.Or(hosts.byName[rule.Host], &virtualHost{}).locations
 		for _, l := range locationsOfRule(in, i) {
-			j := slices.IndexFunc(main, func(m *location) bool { return m.path == l.path && (m.pathType == l.pathType || l.path == "/") })
+			j := slices.IndexFunc(main, func(m *location) bool {
+				return m.path == l.path && (m.pathType == l.pathType || l.path == "/")
+			})
 			switch {
 			case j < 0:
-				t.warn(in.object, l.pathField, "gets no requests: a canary needs a main Ingress with the same host, path and pathType")
+				t.warn(in.object, l.pathField,
+					"gets no requests: a canary needs a main Ingress with the same host, path and pathType")
 			case main[j].canary != nil:
-				t.warn(in.object, l.pathField, "gets no requests: %v is a canary of the same path", main[j].canary.ingress.objectID)
+				t.warn(in.object, l.pathField, "gets no requests: %v is a canary of the same path",
+					main[j].canary.ingress.objectID)
 			default:
 				main[j].canary = l
 			}

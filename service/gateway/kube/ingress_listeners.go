@@ -12,7 +12,9 @@ import (
 )
 
 // collectIngressCertificates returns each certificate once, and by host those that its Ingresses name.
-func (t *translator) collectIngressCertificates(ingresses []*ingress) (all []tls.Certificate, byHost map[string][]tls.Certificate) {
+func (t *translator) collectIngressCertificates(
+	ingresses []*ingress,
+) (all []tls.Certificate, byHost map[string][]tls.Certificate) {
 	collected, byHost := map[objectID]bool{}, map[string][]tls.Certificate{}
 	hasHTTPS := slices.ContainsFunc(t.options.IngressListeners, func(l gateway.Listener) bool { return l.TLS != nil })
 	for _, in := range ingresses {
@@ -74,7 +76,11 @@ func (t *translator) addIngressListeners(ingresses []*ingress) (served []gateway
 			}
 		}
 		if err := t.listenErrors[l.Name]; err != nil {
-			warning := clusterparts.FieldError{Object: "kube.Options", Path: indexPath("IngressListeners", i), Reason: err.Error()}
+			warning := clusterparts.FieldError{
+				Object: "kube.Options",
+				Path:   indexPath("IngressListeners", i),
+				Reason: err.Error(),
+			}
 			t.result.Warnings = append(t.result.Warnings, warning)
 			continue
 		}
@@ -88,8 +94,8 @@ func (t *translator) hasCertificates(l gateway.Listener) bool {
 	return len(l.TLS.Certificates)+len(l.TLS.HostCertificates) > 0 || t.options.CertificatesOnDemand
 }
 
-// addHostListeners gives a host that asks for client certificates, or that is passed through, a listener of its own beside each one
-// for HTTPS. The gateway then takes its requests only on connections that were made for it.
+// addHostListeners gives a host that asks for client certificates, or that is passed through, a listener of its own
+// beside each one for HTTPS. The gateway then takes its requests only on connections that were made for it.
 func (t *translator) addHostListeners(h *virtualHost) {
 	var a *annotationSet
 	var annotation string
@@ -118,7 +124,9 @@ func (t *translator) addHostListeners(h *virtualHost) {
 	}
 	for _, l := range t.httpsListeners {
 		own := hostname(strings.ToLower(l.Host))
-		isInTheWay := func(name string) bool { return coversHost(own, hostname(name)) || coversHost(hostname(name), own) }
+		isInTheWay := func(name string) bool {
+			return coversHost(own, hostname(name)) || coversHost(hostname(name), own)
+		}
 		if (own != "" || len(l.TLS.ClientCAs) > 0) && slices.ContainsFunc(h.names(), isInTheWay) {
 			refuse("cannot be combined with the Host or ClientCAs of listener " + l.Name)
 			return
@@ -142,7 +150,8 @@ func (t *translator) addHostListeners(h *virtualHost) {
 			} else {
 				l.TLS = new(*l.TLS)
 				if t.hasCertificates(l) {
-					l.TLS.ClientCAs, l.TLS.ClientOptional = h.clients.authorities, true // the routes refuse, with a status
+					// The routes refuse, with a status.
+					l.TLS.ClientCAs, l.TLS.ClientOptional = h.clients.authorities, true
 				} else {
 					continue
 				}
@@ -163,7 +172,8 @@ func (hosts *virtualHosts) listenersOf(h *virtualHost) (names []string) {
 	if hasOwn && h.passthrough == nil {
 		names = append(names, h.ownListeners...)
 	}
-	for _, other := range hosts.wildcardsWithClients { // such a listener gets the connections for more hosts than its Ingresses take
+	for _, other := range hosts.wildcardsWithClients {
+		// Such a listener gets the connections for more hosts than its Ingresses take.
 		if !hasOwn && other != h {
 			names = append(names, other.ownListeners...)
 		}

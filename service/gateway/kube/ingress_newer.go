@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// closeNewGuards is for an Ingress whose latest value is invalid. If that adds or changes a guard, the last valid value answers 500.
-// It returns what else must: the invalid value with only the paths that are new, or nil.
+// closeNewGuards is for an Ingress whose latest value is invalid. If that adds or changes a guard, the last valid value
+// answers 500. It returns what else must: the invalid value with only the paths that are new, or nil.
 func (t *translator) closeNewGuards(served *ingress, invalid *object, hasNginxClass bool) *ingress {
 	notes := t.result.Notes
 	newer := t.readIngress(invalid, hasNginxClass)
@@ -16,7 +16,11 @@ func (t *translator) closeNewGuards(served *ingress, invalid *object, hasNginxCl
 	}
 	isChanged := newer.guardsOtherwiseThan(served)
 	if isChanged {
-		r := &refusal{source: served.object, path: "metadata", reason: "its latest version is invalid, and adds or changes a guard"}
+		r := &refusal{
+			source: served.object,
+			path:   "metadata",
+			reason: "its latest version is invalid, and adds or changes a guard",
+		}
 		served.annotations.refusals = append(served.annotations.refusals, r)
 	}
 	var hasNewPaths bool
@@ -38,7 +42,9 @@ func (in *ingress) guardsOtherwiseThan(old *ingress) bool {
 	}
 	isNew := func(r *refusal) bool {
 		return in.object.annotations[r.annotation] != old.object.annotations[r.annotation] ||
-			!slices.ContainsFunc(old.annotations.refusals, func(o *refusal) bool { return o.source.objectID == r.source.objectID && o.path == r.path })
+			!slices.ContainsFunc(old.annotations.refusals, func(o *refusal) bool {
+				return o.source.objectID == r.source.objectID && o.path == r.path
+			})
 	}
 	return slices.ContainsFunc(in.annotations.refusals, isNew) ||
 		hasChecks(&in.access) && !reflect.DeepEqual(in.access, old.access) ||

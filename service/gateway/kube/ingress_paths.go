@@ -22,11 +22,12 @@ const patternMarks = `*([|^$\`
 // isByCharacters reports whether the controller that the path was written for takes it as a prefix of characters.
 func (l *location) isByCharacters() bool {
 	in := l.ingress
-	return l.pathType == pathImplementationSpecific && (in.isNginx || !in.isOpen()) || l.pathType == pathPrefix && in.annotations.hasTraefik
+	return l.pathType == pathImplementationSpecific && (in.isNginx || !in.isOpen()) ||
+		l.pathType == pathPrefix && in.annotations.hasTraefik
 }
 
-// placePatterns is for a host with use-regex or rewrite-target. ingress-nginx makes each of its paths an expression that ignores
-// case, whatever its type and Ingress, and tries the longest first.
+// placePatterns is for a host with use-regex or rewrite-target. ingress-nginx makes each of its paths an expression
+// that ignores case, whatever its type and Ingress, and tries the longest first.
 func (t *translator) placePatterns(h *virtualHost) (placements []placement) {
 	for _, l := range h.locations {
 		p := placement{location: l, match: gateway.Match{Pattern: "(?i)^" + l.path}}
@@ -48,7 +49,11 @@ func (t *translator) placePatterns(h *virtualHost) (placements []placement) {
 
 // refuseWidely is for a guarded path of which it is not known which requests it takes.
 func (l *location) refuseWidely(reason string) *refusal {
-	r := &refusal{source: l.ingress.object, path: l.pathField, reason: reason + ", so it stands for all that begins with " + literalStart(l.path)}
+	r := &refusal{
+		source: l.ingress.object,
+		path:   l.pathField,
+		reason: reason + ", so it stands for all that begins with " + literalStart(l.path),
+	}
 	l.refusals = append(l.refusals, r)
 	return r
 }
@@ -71,7 +76,9 @@ func literalStart(pattern string) string {
 			return "/"
 		}
 	}
-	end := strings.IndexFunc(pattern+"$", func(r rune) bool { return r > '~' || r <= ' ' || strings.ContainsRune(patternMarks+".+?{%;#", r) })
+	end := strings.IndexFunc(pattern+"$", func(r rune) bool {
+		return r > '~' || r <= ' ' || strings.ContainsRune(patternMarks+".+?{%;#", r)
+	})
 	if end > 0 && end < len(pattern) && strings.IndexByte("*?{", pattern[end]) >= 0 {
 		end-- // what stands before it may be missing
 	}
@@ -87,13 +94,15 @@ var delimiterEscapes = strings.NewReplacer("?", "%3F", "#", "%23")
 func (t *translator) placeLiterals(h *virtualHost) (placements []placement) {
 	for _, l := range h.locations {
 		in, path := l.ingress, delimiterEscapes.Replace(l.path)
-		isPattern, reason := strings.ContainsAny(l.path, patternMarks) && l.pathType != matchExact, checkServablePath(path)
+		isPattern := strings.ContainsAny(l.path, patternMarks) && l.pathType != matchExact
+		reason := checkServablePath(path)
 		if strings.Contains(path, "/.") {
 			reason = checkServableMatch(gateway.Match{Path: path})
 		}
 		match := gateway.Match{Prefix: path}
 		switch {
-		case !in.isOpen() && (reason != "" || isPattern && (l.pathType != pathPrefix || len(in.annotations.refusals) > 0)):
+		case !in.isOpen() && (reason != "" ||
+			isPattern && (l.pathType != pathPrefix || len(in.annotations.refusals) > 0)):
 			match = gateway.Match{Start: literalStart(l.path)}
 			h.refuseBelow(l, l.refuseWidely(cmp.Or(reason, "may be a pattern of another controller")))
 		case reason != "":
@@ -121,8 +130,8 @@ func (h *virtualHost) hasPath(path, pathType string) bool {
 	return slices.ContainsFunc(h.locations, func(l *location) bool { return l.path == path && l.pathType == pathType })
 }
 
-// refuseBelow closes the paths that would win against a pattern here, and may lose against it in its own controller. A pattern that
-// only ends in a wildcard is a prefix everywhere.
+// refuseBelow closes the paths that would win against a pattern here, and may lose against it in its own controller. A
+// pattern that only ends in a wildcard is a prefix everywhere.
 func (h *virtualHost) refuseBelow(pattern *location, r *refusal) {
 	start := literalStart(pattern.path)
 	if rest, _ := strings.CutPrefix(pattern.path, start); strings.Trim(rest, "/.*()") == "" {

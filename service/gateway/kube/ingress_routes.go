@@ -35,17 +35,22 @@ func (t *translator) addHostRoutes(h *virtualHost, hosts *virtualHosts) {
 	b.addWWWRedirect(hosts)
 }
 
-// addPassthrough is given the host's routes after ExtendRoute, which no stream passes. Whoever may write an Ingress could otherwise
-// get around the application's checks.
+// addPassthrough is given the host's routes after ExtendRoute, which no stream passes. Whoever may write an Ingress
+// could otherwise get around the application's checks.
 func (b hostBuilder) addPassthrough(routes []gateway.Route) {
 	l := b.host.passthrough
 	backend := b.buildIngressBackend(l, gateway.Backend{TLS: &gateway.BackendTLS{}})
 	backend.TLS = nil // the client's own goes through
 	if i := slices.IndexFunc(routes, checksMoreThanScheme); i >= 0 {
 		backend = gateway.Backend{Invalid: "would bypass what guards route " + routes[i].Name}
-		b.warn(l.ingress.object, "metadata.annotations."+nginxPrefix+"ssl-passthrough", "%s; its connections are closed", backend.Invalid)
+		b.warn(l.ingress.object, "metadata.annotations."+nginxPrefix+"ssl-passthrough",
+			"%s; its connections are closed", backend.Invalid)
 	}
-	stream := gateway.StreamRoute{Name: l.name + "/passthrough", Listeners: b.host.ownListeners, Backends: []gateway.Backend{backend}}
+	stream := gateway.StreamRoute{
+		Name:      l.name + "/passthrough",
+		Listeners: b.host.ownListeners,
+		Backends:  []gateway.Backend{backend},
+	}
 	b.result.Spec.Streams = append(b.result.Spec.Streams, stream)
 }
 
@@ -114,8 +119,8 @@ func (b hostBuilder) addWWWRedirect(hosts *virtualHosts) {
 	}
 }
 
-// addPlacement adds a route, and before it those by which a request asks for the canary or for none. All belong to the main
-// Ingress, so that ExtendRoute guards them alike.
+// addPlacement adds a route, and before it those by which a request asks for the canary or for none. All belong to the
+// main Ingress, so that ExtendRoute guards them alike.
 func (b hostBuilder) addPlacement(p placement) {
 	in := p.ingress
 	refusals := slices.Concat(in.annotations.refusals, b.host.refusals, p.refusals)
@@ -162,7 +167,8 @@ func (b hostBuilder) addPlacement(p placement) {
 func foreignRefusals(canary, main *ingress) []*refusal {
 	return slices.DeleteFunc(slices.Clone(canary.annotations.refusals), func(r *refusal) bool {
 		value, isShared := main.object.annotations[r.annotation] // then it is settled with the route
-		return strings.HasPrefix(r.annotation, nginxPrefix) || isShared && value == canary.object.annotations[r.annotation]
+		return strings.HasPrefix(r.annotation, nginxPrefix) ||
+			isShared && value == canary.object.annotations[r.annotation]
 	})
 }
 
@@ -177,7 +183,10 @@ func (l *location) findRedirect() *gateway.Redirect {
 func (b hostBuilder) buildRoute(p placement) gateway.Route {
 	in, where := p.ingress, b.newRoute(p.name+p.suffix)
 	route := in.settings
-	route.Name, route.Listeners, route.Hosts, route.OneLabelWildcards = where.Name, where.Listeners, where.Hosts, where.OneLabelWildcards
+	route.Name = where.Name
+	route.Listeners = where.Listeners
+	route.Hosts = where.Hosts
+	route.OneLabelWildcards = where.OneLabelWildcards
 	route.Access = b.buildAccess(p.location)
 	route.ErrorPages = p.buildErrorPages()
 	route.Redirect = p.findRedirect()
@@ -195,7 +204,8 @@ func (b hostBuilder) buildRoute(p placement) gateway.Route {
 		route.Rewrite = cmp.Or(route.Rewrite, &gateway.Rewrite{})
 		route.Rewrite.Host = host
 	}
-	if s := route.Sticky; s != nil && s.Path == "" && p.path != "" { // so that the sessions of two paths do not replace each other
+	if s := route.Sticky; s != nil && s.Path == "" && p.path != "" {
+		// So that the sessions of two paths do not replace each other.
 		route.Sticky = new(*s)
 		route.Sticky.Path = literalStart(p.path)
 		if route.Sticky.Path != p.path {
@@ -225,8 +235,8 @@ func (b hostBuilder) buildAccess(l *location) *gateway.Access {
 	return &access
 }
 
-// addCatchAll gives all other hosts to a defaultBackend: that of the oldest Ingress that names no host, or else that of the oldest
-// that has nothing to lose by it. ingress-nginx has only the first kind.
+// addCatchAll gives all other hosts to a defaultBackend: that of the oldest Ingress that names no host, or else that of
+// the oldest that has nothing to lose by it. ingress-nginx has only the first kind.
 func (t *translator) addCatchAll(ingresses []*ingress, hosts *virtualHosts) {
 	var chosen *location
 	isFinal := false

@@ -46,7 +46,8 @@ func (t *translator) translateListeners(owner *parent, specs []listenerSpec) {
 		l, path := &listenerState{spec: &specs[i], owner: owner}, indexPath("spec.listeners", i)
 		owner.listeners = append(owner.listeners, l)
 		if routeKindsByProtocol[l.spec.Protocol] == nil {
-			l.rejection = problemf("UnsupportedProtocol", "protocol is %s; must be HTTP, HTTPS, TLS, TCP or UDP", l.spec.Protocol)
+			l.rejection = problemf("UnsupportedProtocol", "protocol is %s; must be HTTP, HTTPS, TLS, TCP or UDP",
+				l.spec.Protocol)
 			continue
 		}
 		supported = append(supported, l)
@@ -76,7 +77,8 @@ func (l *listenerState) resolveRouteKinds() {
 	for _, allowed := range l.spec.AllowedRoutes.Kinds {
 		if kind := string(allowed.Kind); *allowed.Group != gatewayGroup || !slices.Contains(possible, kind) {
 			l.unresolved = cmp.Or(l.unresolved,
-				problemf("InvalidRouteKinds", "protocol %s takes no %s of group %q", l.spec.Protocol, kind, *allowed.Group))
+				problemf("InvalidRouteKinds", "protocol %s takes no %s of group %q",
+					l.spec.Protocol, kind, *allowed.Group))
 		} else if !slices.Contains(l.kinds, kind) {
 			l.kinds = append(l.kinds, kind)
 		}
@@ -170,7 +172,8 @@ func (t *translator) addListener(l *listenerState) {
 // isAddressUnusable tells an address that the host does not have from a port that is taken or privileged.
 func isAddressUnusable(err error) bool {
 	const windowsAddressNotAvailable = syscall.Errno(10049)
-	return errors.Is(err, syscall.EADDRNOTAVAIL) || errors.Is(err, syscall.EAFNOSUPPORT) || errors.Is(err, windowsAddressNotAvailable)
+	return errors.Is(err, syscall.EADDRNOTAVAIL) || errors.Is(err, syscall.EAFNOSUPPORT) ||
+		errors.Is(err, windowsAddressNotAvailable)
 }
 
 func (t *translator) reportListener(l *listenerState) ListenerStatus {
@@ -190,8 +193,10 @@ func (t *translator) reportListener(l *listenerState) ListenerStatus {
 		conflicted = t.newTrueCondition(o, "Conflicted", l.conflict)
 	}
 	status.Conditions = Conditions{
-		t.newCondition(o, conditionAccepted, cmp.Or(l.conflict, l.rejection)), t.newCondition(o, conditionProgrammed, notProgrammed),
-		t.newCondition(o, conditionResolvedRefs, l.unresolved), conflicted,
+		t.newCondition(o, conditionAccepted, cmp.Or(l.conflict, l.rejection)),
+		t.newCondition(o, conditionProgrammed, notProgrammed),
+		t.newCondition(o, conditionResolvedRefs, l.unresolved),
+		conflicted,
 	}
 	overlaps := func(p *sharedPort) bool { return p.hosts.overlapsOthers(l.spec.Hostname) }
 	if l.tls != nil && slices.ContainsFunc(l.ports, overlaps) {

@@ -11,7 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// externalAuthNames are the annotations that belong to one auth-url, so that an Ingress's own are not mixed with the defaults.
+// externalAuthNames are the annotations that belong to one auth-url, so that an Ingress's own are not mixed with the
+// defaults.
 var externalAuthNames = strings.Fields(`auth-url auth-method auth-signin auth-signin-redirect-param auth-response-headers
 	auth-request-redirect auth-proxy-set-headers`)
 
@@ -27,20 +28,31 @@ func (a *annotationSet) addDefaults() {
 		}
 	}
 	if a.text("enable-global-auth") != "" && !isAuthOwn && a.text("auth-url") == "" {
-		a.reject("enable-global-auth", "asks for the controller's global-auth-url, and there is no default for auth-url")
+		a.reject("enable-global-auth",
+			"asks for the controller's global-auth-url, and there is no default for auth-url")
 	}
 }
 
-// globalGuards are the settings in the ConfigMap of ingress-nginx that guard all Ingresses, each with the default annotation that
-// takes its place, if there is one.
+// globalGuards are the settings in the ConfigMap of ingress-nginx that guard all Ingresses, each with the default
+// annotation that takes its place, if there is one.
 var globalGuards = map[string]string{
-	"global-auth-url": "auth-url", "whitelist-source-range": "whitelist-source-range", "denylist-source-range": "denylist-source-range",
-	"block-cidrs": "denylist-source-range", "force-ssl-redirect": "force-ssl-redirect", "block-user-agents": "", "block-referers": "",
-	"enable-modsecurity": "", "http-snippet": "", "server-snippet": "", "location-snippet": "", "plugins": "",
+	"global-auth-url":        "auth-url",
+	"whitelist-source-range": "whitelist-source-range",
+	"denylist-source-range":  "denylist-source-range",
+	"block-cidrs":            "denylist-source-range",
+	"force-ssl-redirect":     "force-ssl-redirect",
+	"block-user-agents":      "",
+	"block-referers":         "",
+	"enable-modsecurity":     "",
+	"http-snippet":           "",
+	"server-snippet":         "",
+	"location-snippet":       "",
+	"plugins":                "",
 }
 
 func isNginxConfigMap(o *object) bool {
-	return o.labels["app.kubernetes.io/name"] == "ingress-nginx" || strings.HasSuffix(o.name, "ingress-nginx-controller")
+	return o.labels["app.kubernetes.io/name"] == "ingress-nginx" ||
+		strings.HasSuffix(o.name, "ingress-nginx-controller")
 }
 
 // warnOfGlobalGuards does not refuse: anybody who may write a ConfigMap could then close all Ingresses.
@@ -52,9 +64,11 @@ func (t *translator) warnOfGlobalGuards() {
 		data := o.body.(*keyMaterial).data
 		for _, key := range slices.Sorted(maps.Keys(data)) {
 			switch twin, isGuard := globalGuards[key]; {
-			case !isGuard || len(data[key]) == 0 || string(data[key]) == "false" || t.options.DefaultAnnotations[twin] != "":
+			case !isGuard || len(data[key]) == 0 || string(data[key]) == "false" ||
+				t.options.DefaultAnnotations[twin] != "":
 			case twin != "":
-				t.warn(o, "data."+key, "guards all Ingresses of ingress-nginx, and none here: give %s as a default annotation", twin)
+				t.warn(o, "data."+key,
+					"guards all Ingresses of ingress-nginx, and none here: give %s as a default annotation", twin)
 			default:
 				t.warn(o, "data."+key, "may guard all Ingresses of ingress-nginx, and is not enforced here")
 			}
@@ -73,7 +87,8 @@ func (a *annotationSet) readAccess() gateway.Access {
 		access.InFlightName = a.object.key
 	}
 	if a.choice("auth-type", "", "basic") == "basic" {
-		if realm := a.text("auth-realm"); realm != "" && a.isServable("auth-realm", gateway.Route{Access: &gateway.Access{Realm: realm}}) {
+		realm := a.text("auth-realm")
+		if realm != "" && a.isServable("auth-realm", gateway.Route{Access: &gateway.Access{Realm: realm}}) {
 			access.Realm = realm
 		}
 		access.Passwords = a.readPasswords()
@@ -83,7 +98,8 @@ func (a *annotationSet) readAccess() gateway.Access {
 
 // readPasswords returns nil only after a refusal.
 func (a *annotationSet) readPasswords() map[string]string {
-	if a.text("auth-secret") == "" { // it asks for a password and does not say whose, so the application's consumers will do
+	if a.text("auth-secret") == "" {
+		// It asks for a password and does not say whose, so the application's consumers will do.
 		r := a.refuseKey(a.values["auth-type"].key, "needs auth-secret")
 		r.isMetBy = func(route *gateway.Route) bool { return route.Auth != nil && route.Auth.Basic }
 		return nil
@@ -108,8 +124,12 @@ func (a *annotationSet) readPasswords() map[string]string {
 	}
 	if checkServable(gateway.Route{Access: &gateway.Access{Passwords: hashes}}) != "" {
 		for _, user := range slices.Sorted(maps.Keys(hashes)) {
-			if reason := checkServable(gateway.Route{Access: &gateway.Access{Passwords: map[string]string{user: hashes[user]}}}); reason != "" {
-				a.translator.warn(a.object, "metadata.annotations."+a.values["auth-secret"].key, "user %q cannot log in: %s", user, reason)
+			reason := checkServable(gateway.Route{
+				Access: &gateway.Access{Passwords: map[string]string{user: hashes[user]}},
+			})
+			if reason != "" {
+				a.translator.warn(a.object, "metadata.annotations."+a.values["auth-secret"].key,
+					"user %q cannot log in: %s", user, reason)
 				delete(hashes, user)
 			}
 		}
@@ -132,8 +152,12 @@ func (a *annotationSet) readExternalAuth(ruleHost string) *gateway.ExternalAuth 
 		return nil
 	}
 	headers := gateway.TemplateHeaders{
-		"X-Original-Url": "$scheme://$http_host$request_uri", "X-Original-Uri": "$request_uri", "X-Original-Method": "$request_method",
-		"X-Scheme": "$scheme", "X-Forwarded-For": "$remote_addr", "X-Sent-From": "nginx-ingress-controller",
+		"X-Original-Url":          "$scheme://$http_host$request_uri",
+		"X-Original-Uri":          "$request_uri",
+		"X-Original-Method":       "$request_method",
+		"X-Scheme":                "$scheme",
+		"X-Forwarded-For":         "$remote_addr",
+		"X-Sent-From":             "nginx-ingress-controller",
 		"X-Auth-Request-Redirect": cmp.Or(a.template("auth-request-redirect"), "$request_uri"),
 	}
 	entries := a.entries("auth-proxy-set-headers")
@@ -143,7 +167,10 @@ func (a *annotationSet) readExternalAuth(ruleHost string) *gateway.ExternalAuth 
 	}
 	backend.Rewrite.Headers = &headers
 	auth := &gateway.ExternalAuth{
-		Backend: backend, Method: strings.ToUpper(a.text("auth-method")), Headers: a.list("auth-response-headers"), SignIn: a.readSignIn(),
+		Backend: backend,
+		Method:  strings.ToUpper(a.text("auth-method")),
+		Headers: a.list("auth-response-headers"),
+		SignIn:  a.readSignIn(),
 	}
 	if !a.isServable("auth-url", gateway.Route{Access: &gateway.Access{External: auth}}) {
 		return nil
@@ -179,11 +206,16 @@ func (a *annotationSet) readClientAuth() *clientAuth {
 	}
 	mode := a.exactChoice("auth-tls-verify-client", "on", "off", "optional", "optional_no_ca")
 	c := &clientAuth{source: a, check: gateway.CertificateCheck{
-		Optional: mode != "on", Unverified: mode == "optional_no_ca" || mode == "off", Subject: a.text("auth-tls-match-cn"),
-		Intermediates: max(1, a.number("auth-tls-verify-depth", 1)), ErrorPage: a.template("auth-tls-error-page"),
+		Optional:      mode != "on",
+		Unverified:    mode == "optional_no_ca" || mode == "off",
+		Subject:       a.text("auth-tls-match-cn"),
+		Intermediates: max(1, a.number("auth-tls-verify-depth", 1)),
+		ErrorPage:     a.template("auth-tls-error-page"),
 		Headers: gateway.TemplateHeaders{
-			"Ssl-Client-Verify": "$ssl_client_verify", "Ssl-Client-Subject-Dn": "$ssl_client_s_dn", "Ssl-Client-Issuer-Dn": "$ssl_client_i_dn",
-			"Ssl-Client-Cert": "",
+			"Ssl-Client-Verify":     "$ssl_client_verify",
+			"Ssl-Client-Subject-Dn": "$ssl_client_s_dn",
+			"Ssl-Client-Issuer-Dn":  "$ssl_client_i_dn",
+			"Ssl-Client-Cert":       "",
 		},
 	}}
 	if a.flag("auth-tls-pass-certificate-to-upstream", false) {

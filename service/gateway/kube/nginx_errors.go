@@ -14,13 +14,16 @@ type errorSettings struct {
 	service      *gateway.Backend // nil: none
 	keepBackends bool
 
-	// isFallback: service also stands in for a Service without endpoints. As in ingress-nginx, only an Ingress's own annotation asks
-	// for that; the operator's default would turn every outage into its 404.
+	// isFallback: service also stands in for a Service without endpoints. As in ingress-nginx, only an Ingress's own
+	// annotation asks for that; the operator's default would turn every outage into its 404.
 	isFallback bool
 }
 
 func (a *annotationSet) readErrorSettings(hasOwnBackend bool) errorSettings {
-	settings := errorSettings{service: a.readDefaultBackend(), keepBackends: a.flag("disable-proxy-intercept-errors", false)}
+	settings := errorSettings{
+		service:      a.readDefaultBackend(),
+		keepBackends: a.flag("disable-proxy-intercept-errors", false),
+	}
 	settings.isFallback = hasOwnBackend && settings.service != nil
 	for _, text := range a.list("custom-http-errors") {
 		if status, _ := strconv.Atoi(text); status >= 400 && status <= 599 {
@@ -33,7 +36,8 @@ func (a *annotationSet) readErrorSettings(hasOwnBackend bool) errorSettings {
 	return settings
 }
 
-// readDefaultBackend returns the first port of the Service, or nil. Only the operator may name one in another namespace.
+// readDefaultBackend returns the first port of the Service, or nil. Only the operator may name one in another
+// namespace.
 func (a *annotationSet) readDefaultBackend() *gateway.Backend {
 	const annotation = "default-backend"
 	t, text := a.translator, a.text(annotation)
@@ -41,7 +45,8 @@ func (a *annotationSet) readDefaultBackend() *gateway.Backend {
 		return nil
 	}
 	id := objectID{kindService, a.object.namespace, text}
-	if namespace, name, isQualified := strings.Cut(text, "/"); isQualified && text == t.options.DefaultAnnotations[annotation] {
+	namespace, name, isQualified := strings.Cut(text, "/")
+	if isQualified && text == t.options.DefaultAnnotations[annotation] {
 		id.namespace, id.name = namespace, name
 	}
 	port := uint16(0)
@@ -68,7 +73,10 @@ func (l *location) buildErrorPages() *gateway.ErrorPages {
 	pages := &gateway.ErrorPages{Statuses: in.errors.statuses, KeepBackends: in.errors.keepBackends}
 	if in.errors.service != nil && in.err == nil {
 		headers := gateway.TemplateHeaders{
-			"X-Namespace": gateway.Template(in.namespace), "X-Ingress-Name": gateway.Template(in.name), "X-Service-Name": "", "X-Service-Port": "",
+			"X-Namespace":    gateway.Template(in.namespace),
+			"X-Ingress-Name": gateway.Template(in.name),
+			"X-Service-Name": "",
+			"X-Service-Port": "",
 		}
 		if s := l.backend.Service; s != nil {
 			headers["X-Service-Name"] = gateway.Template(s.Name)

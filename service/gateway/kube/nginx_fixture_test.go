@@ -22,13 +22,15 @@ func annotated(document string, annotations ...string) string {
 		}
 		all[name] = value
 	}
-	return strings.Replace(document, "metadata: {", fmt.Sprintf("metadata: {annotations: %s, ", must(json.Marshal(all))), 1)
+	return strings.Replace(document, "metadata: {",
+		fmt.Sprintf("metadata: {annotations: %s, ", must(json.Marshal(all))), 1)
 }
 
 // ingressOf takes "name [@year]", and "host Type /path service".
 func ingressOf(id, rule string, annotations ...string) string {
 	f := strings.Fields(rule)
-	return annotated(document("Ingress "+id, "rules: ["+hostRule(f[0], fmt.Sprintf("%s '%s' %s", f[1], f[2], f[3]))+"]"), annotations...)
+	return annotated(document("Ingress "+id,
+		"rules: ["+hostRule(f[0], fmt.Sprintf("%s '%s' %s", f[1], f[2], f[3]))+"]"), annotations...)
 }
 
 func withTLS(ingress, secret string) string {
@@ -37,11 +39,14 @@ func withTLS(ingress, secret string) string {
 
 func dataDocument(kind, name string, data map[string]string) string {
 	field := map[string]string{kindSecret: "stringData", kindConfigMap: "data"}[kind]
-	return fmt.Sprintf("\n---\n{apiVersion: v1, kind: %s, metadata: {name: %s}, %s: %s}", kind, name, field, must(json.Marshal(data)))
+	return fmt.Sprintf("\n---\n{apiVersion: v1, kind: %s, metadata: {name: %s}, %s: %s}",
+		kind, name, field, must(json.Marshal(data)))
 }
 
 // passwordDocument has the user "ann" with the password "pw", whose header is annLogin.
-var passwordDocument = dataDocument(kindSecret, "users", map[string]string{"auth": "# staff\nann:$apr1$salt$dIQSC7CZVMfwYUarWFsjy0:Ann\r\n"})
+var passwordDocument = dataDocument(kindSecret, "users", map[string]string{
+	"auth": "# staff\nann:$apr1$salt$dIQSC7CZVMfwYUarWFsjy0:Ann\r\n",
+})
 
 const annLogin = "Authorization:Basic+YW5uOnB3"
 
@@ -66,7 +71,8 @@ func newNginxTestbed(t *testing.T, options Options) *testbed {
 	})
 	// It admits who has the header Token.
 	b.startHandler("login", func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("User", r.Host+r.RequestURI+" "+r.Header.Get("X-Original-Method")+" "+r.Header.Get("X-Original-Url"))
+		w.Header().Set("User", r.Host+r.RequestURI+" "+r.Header.Get("X-Original-Method")+" "+
+			r.Header.Get("X-Original-Url"))
 		if r.Header.Get("Token") == "" {
 			w.WriteHeader(http.StatusUnauthorized)
 		}

@@ -15,17 +15,24 @@ import (
 // readRouteSettings returns what is the same in all routes of an Ingress, apart from Access.
 func (a *annotationSet) readRouteSettings(isNginx bool) gateway.Route {
 	route := gateway.Route{
-		GRPCWeb: a.wantsGRPCWeb(), RateLimits: a.readRateLimits(), CORS: a.readCORS(), Retry: a.readRetry(), Sticky: a.readAffinity(),
-		Mirrors: a.readMirrors(), MaxRequestBody: a.size("proxy-body-size"),
+		GRPCWeb:        a.wantsGRPCWeb(),
+		RateLimits:     a.readRateLimits(),
+		CORS:           a.readCORS(),
+		Retry:          a.readRetry(),
+		Sticky:         a.readAffinity(),
+		Mirrors:        a.readMirrors(),
+		MaxRequestBody: a.size("proxy-body-size"),
 	}
 	if read, send := a.seconds("proxy-read-timeout"), a.seconds("proxy-send-timeout"); read+send > 0 {
 		route.Timeouts.Idle = max(cmp.Or(read, time.Minute), send)
 	}
-	if buffering := a.choice("proxy-request-buffering", "", "on", "off"); buffering == "on" || buffering == "" && isNginx {
+	buffering := a.choice("proxy-request-buffering", "", "on", "off")
+	if buffering == "on" || buffering == "" && isNginx {
 		route.BufferRequestBody = math.MaxInt64
 	}
 	if headers := a.entries("custom-headers"); headers != nil {
-		if changes := (&gateway.HeaderChanges{Set: headers}); a.isServable("custom-headers", gateway.Route{ResponseHeaders: changes}) {
+		changes := (&gateway.HeaderChanges{Set: headers})
+		if a.isServable("custom-headers", gateway.Route{ResponseHeaders: changes}) {
 			route.ResponseHeaders = changes
 		}
 	}
@@ -43,17 +50,20 @@ func (a *annotationSet) readCORS() *gateway.CORS {
 		return strings.Fields(byDefault)
 	}
 	cors := &gateway.CORS{
-		OneLabelWildcards: true, Methods: listOr("cors-allow-methods", "GET PUT POST DELETE PATCH OPTIONS"),
+		OneLabelWildcards: true,
+		Methods:           listOr("cors-allow-methods", "GET PUT POST DELETE PATCH OPTIONS"),
 		Headers: listOr("cors-allow-headers",
 			"DNT Keep-Alive User-Agent X-Requested-With If-Modified-Since Cache-Control Content-Type Range Authorization"),
-		ExposeHeaders: a.list("cors-expose-headers"), MaxAge: time.Duration(a.number("cors-max-age", 1728000)) * time.Second,
+		ExposeHeaders: a.list("cors-expose-headers"),
+		MaxAge:        time.Duration(a.number("cors-max-age", 1728000)) * time.Second,
 	}
 	for _, origin := range listOr("cors-allow-origin", "*") {
 		if a.isServable("cors-allow-origin", gateway.Route{CORS: &gateway.CORS{Origins: []string{origin}}}) {
 			cors.Origins = append(cors.Origins, origin)
 		}
 	}
-	// nginx answers with a literal "*", for which browsers send no credentials. The gateway names the origin, for which they would.
+	// nginx answers with a literal "*", for which browsers send no credentials. The gateway names the origin, for which
+	// they would.
 	cors.Credentials = a.flag("cors-allow-credentials", true) && !slices.Contains(cors.Origins, "*")
 	if !a.isServable("enable-cors", gateway.Route{CORS: cors}) {
 		return nil
@@ -84,10 +94,17 @@ func (a *annotationSet) readAffinity() *gateway.StickyCookie {
 	}
 	lifetime := cmp.Or(a.seconds("session-cookie-max-age"), a.seconds("session-cookie-expires"))
 	cookie := &gateway.StickyCookie{
-		Name: cmp.Or(a.text("session-cookie-name"), "INGRESSCOOKIE"), Lifetime: lifetime, Persistent: lifetime > 0,
-		Path: a.text("session-cookie-path"), Domain: a.text("session-cookie-domain"), Secure: a.flag("session-cookie-secure", false),
+		Name:       cmp.Or(a.text("session-cookie-name"), "INGRESSCOOKIE"),
+		Lifetime:   lifetime,
+		Persistent: lifetime > 0,
+		Path:       a.text("session-cookie-path"),
+		Domain:     a.text("session-cookie-domain"),
+		Secure:     a.flag("session-cookie-secure", false),
 		SameSite: map[string]http.SameSite{
-			"": http.SameSiteDefaultMode, "None": http.SameSiteNoneMode, "Lax": http.SameSiteLaxMode, "Strict": http.SameSiteStrictMode,
+			"":       http.SameSiteDefaultMode,
+			"None":   http.SameSiteNoneMode,
+			"Lax":    http.SameSiteLaxMode,
+			"Strict": http.SameSiteStrictMode,
 		}[a.choice("session-cookie-samesite", "", "None", "Lax", "Strict")],
 	}
 	if !a.isServable("affinity", gateway.Route{Sticky: cookie}) {
@@ -130,14 +147,15 @@ func (a *annotationSet) readRedirect() *gateway.Redirect {
 	} else {
 		a.reject(name+"-code", "must be 301, 302, 303, 307 or 308")
 	}
-	if redirect := (&gateway.Redirect{Status: status, URL: a.template(name)}); a.isServable(name, gateway.Route{Redirect: redirect}) {
+	redirect := (&gateway.Redirect{Status: status, URL: a.template(name)})
+	if a.isServable(name, gateway.Route{Redirect: redirect}) {
 		return redirect
 	}
 	return nil
 }
 
-// readRewrite returns what nginx's directive rewrite makes of rewrite-target: another target with the request's query after its
-// own, unless it ends in "?"; or, for a URL, a redirect.
+// readRewrite returns what nginx's directive rewrite makes of rewrite-target: another target with the request's query
+// after its own, unless it ends in "?"; or, for a URL, a redirect.
 func (a *annotationSet) readRewrite() (*gateway.Rewrite, *gateway.Redirect) {
 	target := string(a.template("rewrite-target"))
 	switch {
@@ -151,7 +169,8 @@ func (a *annotationSet) readRewrite() (*gateway.Rewrite, *gateway.Redirect) {
 		target += "$is_args$args"
 	}
 	route := gateway.Route{Rewrite: &gateway.Rewrite{Target: gateway.Template(target)}}
-	if scheme, _, isURL := strings.Cut(target, "://"); isURL && slices.Contains([]string{"http", "https", "${scheme}"}, scheme) {
+	scheme, _, isURL := strings.Cut(target, "://")
+	if isURL && slices.Contains([]string{"http", "https", "${scheme}"}, scheme) {
 		route = gateway.Route{Redirect: &gateway.Redirect{URL: gateway.Template(target)}}
 	} else if prefix := a.template("x-forwarded-prefix"); prefix != "" {
 		headers := &gateway.TemplateHeaders{"X-Forwarded-Prefix": prefix}
@@ -175,7 +194,8 @@ func (a *annotationSet) readAppRoot() *gateway.Redirect {
 		a.reject("app-root", `must begin with "/"`)
 		return nil
 	}
-	if redirect := (&gateway.Redirect{URL: "$scheme://$http_host" + root}); a.isServable("app-root", gateway.Route{Redirect: redirect}) {
+	redirect := (&gateway.Redirect{URL: "$scheme://$http_host" + root})
+	if a.isServable("app-root", gateway.Route{Redirect: redirect}) {
 		return redirect
 	}
 	return nil
@@ -188,7 +208,8 @@ func (a *annotationSet) readUpstreamHost(s *ingressService) string {
 	}
 	port := cmp.Or(s.Port.Name, strconv.Itoa(int(s.Port.Number)))
 	host := a.expand(a.text("upstream-vhost"), map[string]string{"service_name": s.Name, "service_port": port})
-	if host == "${host}" || host == "${http_host}" || !a.isServable("upstream-vhost", gateway.Route{Rewrite: &gateway.Rewrite{Host: host}}) {
+	if host == "${host}" || host == "${http_host}" ||
+		!a.isServable("upstream-vhost", gateway.Route{Rewrite: &gateway.Rewrite{Host: host}}) {
 		return ""
 	}
 	return host
@@ -201,7 +222,10 @@ func (a *annotationSet) readBackendSettings() (backend gateway.Backend) {
 		backend.Protocol = gateway.HTTP2
 	}
 	if protocol == "FCGI" {
-		backend.FastCGI = &gateway.FastCGI{Index: a.text("fastcgi-index"), Params: a.entries("fastcgi-params-configmap")}
+		backend.FastCGI = &gateway.FastCGI{
+			Index:  a.text("fastcgi-index"),
+			Params: a.entries("fastcgi-params-configmap"),
+		}
 	} else if strings.HasSuffix(protocol, "S") || a.flag("secure-backends", false) || a.flag("ssl-passthrough", false) {
 		backend.TLS = a.readBackendTLS()
 	}
@@ -210,7 +234,9 @@ func (a *annotationSet) readBackendSettings() (backend gateway.Backend) {
 		if a.flag("upstream-hash-by-subset", false) {
 			balance.HashSubset = cmp.Or(a.number("upstream-hash-by-subset-size", 0), 3)
 		}
-		if a.isServable("upstream-hash-by", gateway.Route{Backends: []gateway.Backend{{Service: "a/b", Balance: balance}}}) {
+		if a.isServable("upstream-hash-by", gateway.Route{
+			Backends: []gateway.Backend{{Service: "a/b", Balance: balance}},
+		}) {
 			backend.Balance = balance
 		}
 	} else if a.choice("load-balance", "ewma", "round_robin") == "round_robin" {
@@ -256,15 +282,16 @@ type canaryChoice struct {
 	isCanary bool
 }
 
-// readCanary returns nil for an Ingress that is none. One whose mark cannot be read is a canary that gets nothing: as an ordinary
-// Ingress it could take all requests.
+// readCanary returns nil for an Ingress that is none. One whose mark cannot be read is a canary that gets nothing: as
+// an ordinary Ingress it could take all requests.
 func (a *annotationSet) readCanary() *canaryRule {
 	refusals := len(a.refusals)
 	if !a.flag("canary", false) {
 		if len(a.refusals) == refusals {
 			return nil
 		}
-		a.translator.warn(a.object, a.refusals[refusals].path, "%s; the Ingress gets no requests", a.refusals[refusals].reason)
+		a.translator.warn(a.object, a.refusals[refusals].path, "%s; the Ingress gets no requests",
+			a.refusals[refusals].reason)
 		return &canaryRule{total: 1}
 	}
 	c := &canaryRule{weight: a.number("canary-weight", 0), total: max(100, a.number("canary-weight-total", 100))}
@@ -286,14 +313,19 @@ func (a *annotationSet) readCanary() *canaryRule {
 	case value != "":
 		choose("canary-by-header", "header", true, header(gateway.ValueMatch{Value: value}))
 	case pattern != "":
-		choose("canary-by-header-pattern", "header", true, header(gateway.ValueMatch{Regexp: ".*(?:" + pattern + ").*"}))
+		choose("canary-by-header-pattern", "header", true,
+			header(gateway.ValueMatch{Regexp: ".*(?:" + pattern + ").*"}))
 	default:
 		choose("canary-by-header", "header", true, header(gateway.ValueMatch{Value: "always"}))
 		choose("canary-by-header", "header-never", false, header(gateway.ValueMatch{Value: "never"}))
 	}
 	if name := a.text("canary-by-cookie"); name != "" {
-		choose("canary-by-cookie", "cookie", true, gateway.Match{Cookies: []gateway.ValueMatch{{Name: name, Value: "always"}}})
-		choose("canary-by-cookie", "cookie-never", false, gateway.Match{Cookies: []gateway.ValueMatch{{Name: name, Value: "never"}}})
+		choose("canary-by-cookie", "cookie", true, gateway.Match{
+			Cookies: []gateway.ValueMatch{{Name: name, Value: "always"}},
+		})
+		choose("canary-by-cookie", "cookie-never", false, gateway.Match{
+			Cookies: []gateway.ValueMatch{{Name: name, Value: "never"}},
+		})
 	}
 	return c
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// These methods take the name of an annotation of ingress-nginx without its prefix. After a value that cannot be used they return
-// what they would without the annotation.
+// These methods take the name of an annotation of ingress-nginx without its prefix. After a value that cannot be used
+// they return what they would without the annotation.
 
 func (a *annotationSet) text(name string) string { return a.values[name].value }
 
@@ -160,7 +160,8 @@ func (a *annotationSet) template(name string) gateway.Template {
 	return gateway.Template(a.expand(a.text(name), nil))
 }
 
-// material returns the Secret or ConfigMap that a value names. As in ingress-nginx, it must be in the object's own namespace.
+// material returns the Secret or ConfigMap that a value names. As in ingress-nginx, it must be in the object's own
+// namespace.
 func (a *annotationSet) material(kind, reference string) (*keyMaterial, error) {
 	id := objectID{kind, a.object.namespace, reference}
 	if namespace, name, isQualified := strings.Cut(reference, "/"); isQualified {
@@ -193,8 +194,8 @@ func (a *annotationSet) entries(name string) map[string]string {
 	return entries
 }
 
-// backendOfURL returns a backend with a Rewrite that asks for a URL. ruleHost stands for $host in the URL's host: the request's own
-// would let a client choose whom the gateway calls.
+// backendOfURL returns a backend with a Rewrite that asks for a URL. ruleHost stands for $host in the URL's host: the
+// request's own would let a client choose whom the gateway calls.
 func (a *annotationSet) backendOfURL(url, ruleHost string) (backend gateway.Backend, err error) {
 	scheme, rest, _ := strings.Cut(a.expand(url, nil), "://")
 	if scheme != "http" && scheme != "https" {
@@ -215,7 +216,8 @@ func (a *annotationSet) backendOfURL(url, ruleHost string) (backend gateway.Back
 	if err != nil {
 		return backend, err
 	}
-	if scheme == "https" && backend.TLS == nil { // a Service rarely has a public certificate, and ingress-nginx verifies none
+	if scheme == "https" && backend.TLS == nil {
+		// A Service rarely has a public certificate, and ingress-nginx verifies none.
 		backend.TLS = &gateway.BackendTLS{ServerName: host, InsecureSkipVerify: backend.Service != ""}
 	}
 	if strings.Contains(host, ":") {
@@ -242,7 +244,8 @@ func (t *translator) backendOfHost(o *object, host string, port uint16) (gateway
 		}
 	}
 	if !t.mayCall(host) {
-		return gateway.Backend{}, fmt.Errorf("%s is not a Service, nor among the external hosts that the operator allows", host)
+		return gateway.Backend{},
+			fmt.Errorf("%s is not a Service, nor among the external hosts that the operator allows", host)
 	}
 	return gateway.Backend{Addrs: []string{net.JoinHostPort(host, strconv.Itoa(int(port)))}}, nil
 }

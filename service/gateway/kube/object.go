@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Object is one decoded manifest of a kind that [Kinds] lists, or a foreign policy. It is immutable and cheap to copy. Its JSON
-// form is the manifest as it was given, which for a Secret includes the private key.
+// Object is one decoded manifest of a kind that [Kinds] lists, or a foreign policy. It is immutable and cheap to copy.
+// Its JSON form is the manifest as it was given, which for a Secret includes the private key.
 type Object struct{ decoded *object }
 
 // object is the content of an Object.
@@ -98,11 +98,14 @@ func (o *Object) UnmarshalJSON(data []byte) error {
 
 // hasContentOf reports whether two valid objects differ at most in what is not read, such as their status.
 func (o *object) hasContentOf(other *object) bool {
-	return bytes.Equal(o.manifest, other.manifest) || o.generation == other.generation && o.created.Equal(other.created) &&
-		maps.Equal(o.labels, other.labels) && maps.Equal(o.annotations, other.annotations) && reflect.DeepEqual(o.body, other.body)
+	return bytes.Equal(o.manifest, other.manifest) ||
+		o.generation == other.generation && o.created.Equal(other.created) &&
+			maps.Equal(o.labels, other.labels) && maps.Equal(o.annotations, other.annotations) &&
+			reflect.DeepEqual(o.body, other.body)
 }
 
-// compareAge puts the older object first, and then goes by namespace/name. An object without a creation time is the youngest.
+// compareAge puts the older object first, and then goes by namespace/name. An object without a creation time is the
+// youngest.
 func compareAge(a, b *object) int {
 	if a.created.IsZero() != b.created.IsZero() {
 		return b.created.Compare(a.created)
@@ -169,17 +172,20 @@ var schemas = map[string]kindSchema{
 // Kinds returns the kinds that [Decode] reads, in alphabetical order.
 func Kinds() []string { return slices.Sorted(maps.Keys(schemas)) }
 
-// Decode strictly decodes one JSON manifest, and applies the defaults and the validation of the API server. It reads every API
-// version that Gateway API 1.6 serves, with the fields of the experimental channel. The manifest's status is not read.
+// Decode strictly decodes one JSON manifest, and applies the defaults and the validation of the API server. It reads
+// every API version that Gateway API 1.6 serves, with the fields of the experimental channel. The manifest's status is
+// not read.
 //
-// An object of another kind is taken as a foreign policy if its spec.targetRef, targetRefs or targetSelectors lead to a Gateway, a
-// route, an Ingress or a Service. Its Kind then includes its group: "SecurityPolicy.gateway.envoyproxy.io".
+// An object of another kind is taken as a foreign policy if its spec.targetRef, targetRefs or targetSelectors lead to a
+// Gateway, a route, an Ingress or a Service. Its Kind then includes its group: "SecurityPolicy.gateway.envoyproxy.io".
 //
-// The error joins a [*clusterparts.FieldError] for each invalid field. If the kind is known, Decode still returns an Object. Pass it to
-// [Controller.SetObject] like any other, so that the error shows in the status while the last valid value is served.
+// The error joins a [*clusterparts.FieldError] for each invalid field. If the kind is known, Decode still returns an
+// Object. Pass it to [Controller.SetObject] like any other, so that the error shows in the status while the last valid
+// value is served.
 func Decode(data []byte) (Object, error) { return DecodeAs("", "", data) }
 
-// DecodeAs is [Decode] for an item of a typed list, such as a SecretList. It assumes apiVersion and kind if the item has neither.
+// DecodeAs is [Decode] for an item of a typed list, such as a SecretList. It assumes apiVersion and kind if the item
+// has neither.
 func DecodeAs(apiVersion, kind string, data []byte) (Object, error) {
 	given, faults := manifest.Kind(data)
 	errs := validation.FieldErrors{Object: "manifest", Faults: faults}

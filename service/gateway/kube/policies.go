@@ -26,7 +26,8 @@ type policyKey struct {
 	portName string
 }
 
-// indexPolicies also takes invalid policies, as far as their targets can be read: without them requests would go in plain text.
+// indexPolicies also takes invalid policies, as far as their targets can be read: without them requests would go in
+// plain text.
 func (t *translator) indexPolicies() {
 	t.policyByTarget, t.servicePolicies = map[policyKey]*tlsPolicy{}, map[objectID][]*tlsPolicy{}
 	for _, o := range t.byKind[kindBackendTLSPolicy] {
@@ -46,7 +47,8 @@ func (t *translator) indexPolicies() {
 func (t *translator) resolvePolicy(policy *tlsPolicy, spec *backendValidation) {
 	policy.settings.ServerName = string(spec.Hostname)
 	for _, name := range spec.SubjectAltNames {
-		policy.settings.SubjectAltNames = append(policy.settings.SubjectAltNames, cmp.Or(string(name.Hostname), string(name.URI)))
+		policy.settings.SubjectAltNames = append(policy.settings.SubjectAltNames,
+			cmp.Or(string(name.Hostname), string(name.URI)))
 	}
 	if wellKnown := spec.WellKnownCACertificates; wellKnown != "" {
 		if wellKnown != "System" {
@@ -67,7 +69,8 @@ func (t *translator) resolvePolicy(policy *tlsPolicy, spec *backendValidation) {
 func (t *translator) attachPolicy(policy *tlsPolicy, index int, target *policyTarget) {
 	// An invalid policy may lack group and kind, so all of its targets count as services.
 	if policy.err == nil && !target.refersTo("", kindService) {
-		t.warn(policy.object, indexPath("spec.targetRefs", index), "is not honoured: %s is not a Service", target.qualifiedKind())
+		t.warn(policy.object, indexPath("spec.targetRefs", index), "is not honoured: %s is not a Service",
+			target.qualifiedKind())
 		return
 	}
 	key := policyKey{objectID{kindService, policy.namespace, string(target.Name)}, string(target.SectionName)}
@@ -85,7 +88,9 @@ func (t *translator) attachPolicy(policy *tlsPolicy, index int, target *policyTa
 
 func (t *translator) reportPolicies() {
 	for _, policy := range t.policies {
-		users := slices.SortedFunc(maps.Keys(policy.users), func(a, b *gatewayState) int { return compareAge(a.object, b.object) })
+		users := slices.SortedFunc(maps.Keys(policy.users), func(a, b *gatewayState) int {
+			return compareAge(a.object, b.object)
+		})
 		ancestors := []AncestorStatus{}
 		for _, g := range users[:min(len(users), maxStatusEntries)] {
 			ancestors = append(ancestors, AncestorStatus{

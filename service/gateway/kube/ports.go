@@ -32,7 +32,8 @@ func protocolFamily(protocol string) string {
 	return protocol
 }
 
-// markIndistinctListeners finds the conflicts among the listeners of one Gateway. The API forbids to pick a winner there.
+// markIndistinctListeners finds the conflicts among the listeners of one Gateway. The API forbids to pick a winner
+// there.
 func markIndistinctListeners(listeners []*listenerState) {
 	for _, l := range listeners {
 		for _, other := range listeners {
@@ -40,9 +41,11 @@ func markIndistinctListeners(listeners []*listenerState) {
 			switch {
 			case l == other || a.Port != b.Port || (a.Protocol == protocolUDP) != (b.Protocol == protocolUDP):
 			case protocolFamily(a.Protocol) != protocolFamily(b.Protocol):
-				l.conflict = problemf("ProtocolConflict", "listener %s has protocol %s on the same port", b.Name, b.Protocol)
+				l.conflict = problemf("ProtocolConflict", "listener %s has protocol %s on the same port",
+					b.Name, b.Protocol)
 			case a.Hostname == b.Hostname:
-				l.conflict = cmp.Or(l.conflict, problemf("HostnameConflict", "listener %s has the same port and hostname", b.Name))
+				l.conflict = cmp.Or(l.conflict,
+					problemf("HostnameConflict", "listener %s has the same port and hostname", b.Name))
 			}
 		}
 	}
@@ -73,7 +76,8 @@ func newPortKey(address netip.Addr, number uint16, family, listener string) port
 	return key
 }
 
-// claimPorts reserves a listener's port and host on all of its addresses, unless an earlier listener is in the way on one.
+// claimPorts reserves a listener's port and host on all of its addresses, unless an earlier listener is in the way on
+// one.
 func (t *translator) claimPorts(l *listenerState) {
 	family, number := protocolFamily(l.spec.Protocol), t.listenPort(l.spec.Port)
 	var keys []portKey
@@ -81,14 +85,17 @@ func (t *translator) claimPorts(l *listenerState) {
 		key := newPortKey(address, number, family, l.owner.key+"/"+string(l.spec.Name))
 		switch port := t.ports[key]; {
 		case t.isTakenByOtherSocket(key):
-			l.rejection = problemf("PortUnavailable", "port %d cannot be bound both on all addresses and on a single one", number)
+			l.rejection = problemf("PortUnavailable",
+				"port %d cannot be bound both on all addresses and on a single one", number)
 			return
 		case port == nil:
 		case port.family != family:
-			l.conflict = problemf("ProtocolConflict", "a listener that takes precedence has another protocol on port %d", number)
+			l.conflict = problemf("ProtocolConflict",
+				"a listener that takes precedence has another protocol on port %d", number)
 			return
 		case port.hosts.members[l.spec.Hostname]:
-			l.conflict = problemf("HostnameConflict", "a listener that takes precedence has the same hostname on port %d", number)
+			l.conflict = problemf("HostnameConflict",
+				"a listener that takes precedence has the same hostname on port %d", number)
 			return
 		}
 		keys = append(keys, key)

@@ -8,7 +8,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// grant lets the objects of a kind and namespace refer to an object, or to all of its kind and namespace if its name is empty.
+// grant lets the objects of a kind and namespace refer to an object, or to all of its kind and namespace if its name is
+// empty.
 type grant struct {
 	fromKind, fromNamespace string
 	to                      objectID
@@ -81,7 +82,9 @@ func (t *translator) findKeyPair(secret objectID) (tls.Certificate, error) {
 }
 
 // resolveKeyPair follows a reference to a Secret. invalidReason is the reason for all problems but a missing grant.
-func (t *translator) resolveKeyPair(from *object, ref *secretReference, invalidReason string) (*tls.Certificate, *problem) {
+func (t *translator) resolveKeyPair(
+	from *object, ref *secretReference, invalidReason string,
+) (*tls.Certificate, *problem) {
 	if !ref.refersTo("", kindSecret) {
 		return nil, problemf(invalidReason, "%s %s is not a Secret", ref.qualifiedKind(), ref.Name)
 	}
@@ -96,8 +99,11 @@ func (t *translator) resolveKeyPair(from *object, ref *secretReference, invalidR
 	return &pair, nil
 }
 
-// resolveAuthorities returns the valid ones among the bundles of authorities as PEM, and the first problem of the others.
-func (t *translator) resolveAuthorities(from *object, refs []namespacedReference, kindReason string) (all []byte, first *problem) {
+// resolveAuthorities returns the valid ones among the bundles of authorities as PEM, and the first problem of the
+// others.
+func (t *translator) resolveAuthorities(
+	from *object, refs []namespacedReference, kindReason string,
+) (all []byte, first *problem) {
 	for i := range refs {
 		bundle, p := t.resolveBundle(from, &refs[i], kindReason)
 		all, first = append(all, bundle...), cmp.Or(first, p)

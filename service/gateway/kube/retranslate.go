@@ -10,9 +10,9 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// HTTPRoutes, GRPCRoutes and Ingresses bear on each other only through their hosts. So a change is translated together with all that
-// is linked to it by hosts, by the steps of Translate, once as it was and once as it is. Whatever reaches further, such as a change
-// of a listener, gives up and leaves the work to Translate.
+// HTTPRoutes, GRPCRoutes and Ingresses bear on each other only through their hosts. So a change is translated together
+// with all that is linked to it by hosts, by the steps of Translate, once as it was and once as it is. Whatever reaches
+// further, such as a change of a listener, gives up and leaves the work to Translate.
 
 // change is the new state of an object or service. What is nil does not exist.
 type change struct {
@@ -50,7 +50,8 @@ func (t *translator) serviceFor(reader *object, id objectID) *clusterparts.Servi
 	return t.services[id]
 }
 
-// noteShared is called for each refusal that applies. One that many objects can share is reported by whichever meets it first.
+// noteShared is called for each refusal that applies. One that many objects can share is reported by whichever meets it
+// first.
 func (t *translator) noteShared(r *refusal) { t.needsAll = t.needsAll || !isHostBound(r.source.kind) }
 
 // hostKey is a host pattern as far as it links the objects of a kind. HTTPRoutes and GRPCRoutes share theirs.
@@ -64,7 +65,8 @@ func (t *translator) hostKeysOf(o *object) (keys []hostKey) {
 	var hosts []string
 	if spec, isIngress := o.body.(*ingressSpec); isIngress {
 		const alias = "server-alias"
-		aliases := strings.TrimSpace(o.annotations[nginxPrefix+alias]) + "," + strings.TrimSpace(t.options.DefaultAnnotations[alias])
+		aliases := strings.TrimSpace(o.annotations[nginxPrefix+alias]) + "," +
+			strings.TrimSpace(t.options.DefaultAnnotations[alias])
 		hosts = append(spec.servedHosts(), splitList(aliases)...)
 		if spec.DefaultBackend != nil { // it may take all other hosts
 			hosts = append(hosts, "")
@@ -172,7 +174,8 @@ func (t *translator) applyChange(id objectID, c change) {
 	}
 }
 
-// findMembers returns the objects whose translation may change, or false if that is not confined to a few that are bound to hosts.
+// findMembers returns the objects whose translation may change, or false if that is not confined to a few that are
+// bound to hosts.
 func (t *translator) findMembers(changes map[objectID]change) (members map[objectID]bool, ok bool) {
 	members = map[objectID]bool{}
 	var queue []*object
@@ -185,7 +188,8 @@ func (t *translator) findMembers(changes map[objectID]change) (members map[objec
 		if isHostBound(id.kind) {
 			join(id)
 			queue = append(queue, versions(c.valid, c.refused)...)
-		} else if id.kind != kindService && slices.ContainsFunc(append(t.versionsOf(id), versions(c.valid, c.refused)...), countsUnread) {
+		} else if id.kind != kindService &&
+			slices.ContainsFunc(append(t.versionsOf(id), versions(c.valid, c.refused)...), countsUnread) {
 			return nil, false
 		}
 		for _, reader := range t.readers[id] {
@@ -215,10 +219,12 @@ func (t *translator) findMembers(changes map[objectID]change) (members map[objec
 
 // countsUnread reports whether an object has an effect although nothing refers to it.
 func countsUnread(o *object) bool {
-	return o.err != nil || o.kind != kindSecret && o.kind != kindNamespace && (o.kind != kindConfigMap || isNginxConfigMap(o))
+	return o.err != nil || o.kind != kindSecret && o.kind != kindNamespace &&
+		(o.kind != kindConfigMap || isNginxConfigMap(o))
 }
 
-// visitLinked visits the objects with the same host pattern, and the routes of the other kind whose patterns overlap it.
+// visitLinked visits the objects with the same host pattern, and the routes of the other kind whose patterns overlap
+// it.
 func (t *translator) visitLinked(key hostKey, kind string, visit func(objectID)) {
 	for _, o := range t.byHost[key] {
 		visit(o.objectID)
@@ -252,9 +258,15 @@ type certificateUse struct {
 	hosts   []string
 }
 
-// translateMembers takes the steps of Translate for some objects. With sign -1 it takes them out of the counts instead of adding them.
-func (t *translator) translateMembers(members map[objectID]bool, sign int) (_ *Translation, certificates []certificateUse) {
-	t.result, t.warned, t.winnersOfTies, t.sign = &Translation{Statuses: map[string]Status{}}, map[clusterparts.FieldError]bool{}, nil, sign
+// translateMembers takes the steps of Translate for some objects. With sign -1 it takes them out of the counts instead
+// of adding them.
+func (t *translator) translateMembers(
+	members map[objectID]bool, sign int,
+) (_ *Translation, certificates []certificateUse) {
+	t.result = &Translation{Statuses: map[string]Status{}}
+	t.warned = map[clusterparts.FieldError]bool{}
+	t.winnersOfTies = nil
+	t.sign = sign
 	t.byKind = map[string][]*object{kindIngressClass: t.byKind[kindIngressClass]}
 	for id := range members {
 		if o := t.objects[id]; o != nil {
@@ -268,7 +280,9 @@ func (t *translator) translateMembers(members map[objectID]bool, sign int) (_ *T
 	ingresses := t.selectIngresses()
 	for _, in := range ingresses {
 		if in.err == nil && len(in.spec.TLS) > 0 {
-			certificates = append(certificates, certificateUse{in.objectID, in.created.UTC(), in.spec.TLS, in.spec.namedHosts()})
+			certificates = append(certificates, certificateUse{
+				in.objectID, in.created.UTC(), in.spec.TLS, in.spec.namedHosts(),
+			})
 		}
 		t.needsAll = t.needsAll || in.clients != nil || in.isPassthrough // its hosts may have listeners of their own
 	}

@@ -50,21 +50,27 @@ func (e editor) route() string {
 	if kind == kindHTTPRoute {
 		match = "matches: [{path: {value: " + e.pick("/", "/p", "/p") + e.rarely(12, ", type: Odd") + "}}], "
 	}
-	return document(e.id(kind), fmt.Sprintf("parentRefs: [{name: gw, namespace: default%s}%s], hostnames: [%s], rules: [{%s%sbackendRefs: [{name: %s, port: 80}]}]%s",
-		e.rarely(4, ", sectionName: http", ", sectionName: wild"), e.rarely(10, ", {name: o1, kind: HTTPRoute}"), hosts, match,
-		e.rarely(5, "filters: [{type: ExtensionRef, extensionRef: {group: a, kind: B, name: c}}], "),
-		e.pick("a", "b", "secure", "a, namespace: other"), e.rarely(8, ", unknown: 1", ", hostname: g.z")))
+	return document(e.id(kind),
+		fmt.Sprintf("parentRefs: [{name: gw, namespace: default%s}%s], hostnames: [%s], rules: [{%s%sbackendRefs: [{name: %s, port: 80}]}]%s",
+			e.rarely(4, ", sectionName: http", ", sectionName: wild"), e.rarely(10, ", {name: o1, kind: HTTPRoute}"),
+			hosts, match,
+			e.rarely(5, "filters: [{type: ExtensionRef, extensionRef: {group: a, kind: B, name: c}}], "),
+			e.pick("a", "b", "secure", "a, namespace: other"), e.rarely(8, ", unknown: 1", ", hostname: g.z")))
 }
 
 func (e editor) ingress() string {
 	backend := "{service: {name: " + e.pick("a", "b", "secure") + ", port: {number: 80}}}"
 	rule := func() string {
-		return "{host: " + e.host() + ", http: {paths: [{path: " + e.pick("/", "/p") + ", pathType: Prefix, backend: " + backend + "}]}}"
+		return "{host: " + e.host() + ", http: {paths: [{path: " + e.pick("/", "/p") + ", pathType: Prefix, backend: " +
+			backend + "}]}}"
 	}
-	text := document(e.id(kindIngress), "rules: ["+rule()+e.rarely(4, ", "+rule())+"]"+e.rarely(5, ", defaultBackend: "+backend)+
-		e.rarely(10, ", tls: [{secretName: tls}]")+e.rarely(8, ", unknown: 1", ", ingressClassName: theirs"))
-	annotation := e.rarely(2, "server-alias: "+e.host(), `from-to-www-redirect: "true"`, `canary: "true"`, `use-regex: "true"`,
-		"server-snippet: x", "whitelist-source-range: 10.0.0.0/8", `limit-rps: "`+e.pick("1", "2")+`"`, "default-backend: b",
+	text := document(e.id(kindIngress),
+		"rules: ["+rule()+e.rarely(4, ", "+rule())+"]"+e.rarely(5, ", defaultBackend: "+backend)+
+			e.rarely(10, ", tls: [{secretName: tls}]")+e.rarely(8, ", unknown: 1", ", ingressClassName: theirs"))
+	annotation := e.rarely(2, "server-alias: "+e.host(), `from-to-www-redirect: "true"`, `canary: "true"`,
+		`use-regex: "true"`,
+		"server-snippet: x", "whitelist-source-range: 10.0.0.0/8",
+		`limit-rps: "`+e.pick("1", "2")+`"`, "default-backend: b",
 		`auth-url: "http://a.default.svc"`, "auth-type: basic, "+nginxPrefix+"auth-secret: users",
 		e.pick(`ssl-passthrough: "true"`, "auth-tls-secret: default/tls"))
 	annotation = cmp.Or(e.rarely(6, "server-alias: "+e.host()), annotation)
@@ -76,10 +82,13 @@ func (e editor) ingress() string {
 
 func (e editor) rareObject() string {
 	return e.pick(grantDocument("other", "HTTPRoute", "default", "kind: Service"), keyDocuments(),
-		"{apiVersion: v1, kind: Secret, metadata: {name: users}, stringData: {"+e.pick("auth: 'u:{PLAIN}p'", "auth: odd", "other: x")+"}}",
+		"{apiVersion: v1, kind: Secret, metadata: {name: users}, stringData: {"+e.pick("auth: 'u:{PLAIN}p'",
+			"auth: odd", "other: x")+"}}",
 		"{apiVersion: v1, kind: Namespace, metadata: {name: other, labels: {in: "+e.pick("a", "b")+"}}}",
-		"{apiVersion: v1, kind: ConfigMap, metadata: {name: "+e.pick("idle", "ingress-nginx-controller")+"}, data: {plugins: x}}",
-		"{apiVersion: x.io/v1, kind: Guard, metadata: {name: g}, spec: {targetRef: {kind: "+e.pick("Service", "HTTPRoute")+", name: "+e.pick("b", "o1")+"}}}",
+		"{apiVersion: v1, kind: ConfigMap, metadata: {name: "+e.pick("idle", "ingress-nginx-controller")+
+			"}, data: {plugins: x}}",
+		"{apiVersion: x.io/v1, kind: Guard, metadata: {name: g}, spec: {targetRef: {kind: "+
+			e.pick("Service", "HTTPRoute")+", name: "+e.pick("b", "o1")+"}}}",
 		"{apiVersion: kuadrant.io/v1, kind: DNSPolicy, metadata: {name: g}, spec: {targetRef: {kind: HTTPRoute, name: o2}}}")
 }
 
@@ -118,9 +127,12 @@ func (b *testbed) describeServed() (lines []string) {
 		lines = append(lines, w.Error())
 	}
 	stats := b.gateway.Stats()
-	lines = append(lines, fmt.Sprint(stats.Listeners, stats.ConfiguredRoutes, stats.Backends, b.gateway.Routes().Warnings()))
+	lines = append(lines, fmt.Sprint(stats.Listeners, stats.ConfiguredRoutes, stats.Backends,
+		b.gateway.Routes().Warnings()))
 	for _, host := range append([]string{"h.b.x", "h.x", "h", "www.b.x"}, editedHosts...) {
-		for _, url := range []string{"http://%s/", "http://%s/p", "http://%s:81/p", "http://%s:8000/", "http://%s:8000/p", "https://%s:8001/p"} {
+		for _, url := range []string{
+			"http://%s/", "http://%s/p", "http://%s:81/p", "http://%s:8000/", "http://%s:8000/p", "https://%s:8001/p",
+		} {
 			e := b.gateway.Explain(httptest.NewRequest("GET", fmt.Sprintf(url, host), nil))
 			lines = append(lines, fmt.Sprint(url, host, e.Listener, e.Route, e.Backends, e.Checks))
 		}
@@ -131,7 +143,8 @@ func (b *testbed) describeServed() (lines []string) {
 func TestChangesAreServedAsByAWholeTranslation(t *testing.T) {
 	start := gatewayDocument("gw", `listeners: [{name: http, port: 80, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}},
 		{name: wild, port: 81, protocol: HTTP, hostname: "*.x", allowedRoutes: {namespaces: {from: Selector, selector: {matchLabels: {in: a}}}}}]`) +
-		document("BackendTLSPolicy p", `targetRefs: [{group: "", kind: Service, name: secure}], validation: {hostname: s, wellKnownCACertificates: System}`) +
+		document("BackendTLSPolicy p",
+			`targetRefs: [{group: "", kind: Service, name: secure}], validation: {hostname: s, wellKnownCACertificates: System}`) +
 		keyDocuments()
 	patched, all := 0, 0
 	for seed := range scale.Seeds(t, 60) {
@@ -159,7 +172,9 @@ func TestChangesAreServedAsByAWholeTranslation(t *testing.T) {
 				}
 				if got, want := got.describeServed(), want.describeServed(); !slices.Equal(got, want) {
 					without := func(a, b []string) string {
-						return strings.Join(slices.DeleteFunc(slices.Clone(a), func(s string) bool { return slices.Contains(b, s) }), "\n")
+						return strings.Join(slices.DeleteFunc(slices.Clone(a), func(s string) bool {
+							return slices.Contains(b, s)
+						}), "\n")
 					}
 					t.Fatalf("seed %d, step %d: got\n%s\nwant\n%s", seed, step, without(got, want), without(want, got))
 				}

@@ -50,7 +50,8 @@ func (t *translator) translateRoutes() {
 	t.result.Spec.Routes = slices.Grow(t.result.Spec.Routes, len(routes))
 	first := len(t.result.Spec.Routes)
 	for _, o := range slices.Concat(routes, t.byKind[kindTLSRoute], t.byKind[kindTCPRoute], t.byKind[kindUDPRoute]) {
-		if invalid := t.refused[o.objectID]; invalid != nil && invalid != o { // before its last valid value, so as to win ties
+		if invalid := t.refused[o.objectID]; invalid != nil && invalid != o {
+			// Before its last valid value, so as to win ties.
 			newer := newRouteState(invalid)
 			t.attachToParents(newer, defaults)
 			t.closeGuardedRules(newer, o)
@@ -87,7 +88,10 @@ func (t *translator) attachToParents(r *routeState, defaults []*gatewayState) (a
 		case p == nil:
 		default:
 			rejection := t.attachRoute(r, ref, p)
-			attachments = append(attachments, attachment{ref, cmp.Or(problemIfInvalid(r.object, "UnsupportedValue"), rejection)})
+			attachments = append(attachments, attachment{
+				ref,
+				cmp.Or(problemIfInvalid(r.object, "UnsupportedValue"), rejection),
+			})
 		}
 	}
 	return attachments
@@ -102,7 +106,9 @@ func (r *routeState) parentsWithDefaults(defaults []*gatewayState) []parentRefer
 		return refs
 	}
 	for _, g := range defaults {
-		isNamed := slices.ContainsFunc(refs, func(ref parentReference) bool { return ref.targetID(r.namespace) == g.objectID })
+		isNamed := slices.ContainsFunc(refs, func(ref parentReference) bool {
+			return ref.targetID(r.namespace) == g.objectID
+		})
 		if !isNamed && len(refs) < maxParents {
 			var ref parentReference
 			ref.reference = reference{new(groupName(gatewayGroup)), kindGateway, objectName(g.name)}
@@ -113,7 +119,8 @@ func (r *routeState) parentsWithDefaults(defaults []*gatewayState) []parentRefer
 	return refs
 }
 
-// attachRoute attaches a route to the listeners of a parent that take it. If none does, the one that came closest gives the reason.
+// attachRoute attaches a route to the listeners of a parent that take it. If none does, the one that came closest gives
+// the reason.
 func (t *translator) attachRoute(r *routeState, ref *parentReference, p *parent) *problem {
 	var isSelected, isAllowed, sharesHost, isAttached bool
 	for _, l := range p.listeners {
@@ -121,7 +128,8 @@ func (t *translator) attachRoute(r *routeState, ref *parentReference, p *parent)
 			continue
 		}
 		isSelected = true
-		if !slices.Contains(l.kinds, r.kind) || !t.admitsNamespace(&l.spec.AllowedRoutes.Namespaces, p.object, r.namespace) {
+		if !slices.Contains(l.kinds, r.kind) ||
+			!t.admitsNamespace(&l.spec.AllowedRoutes.Namespaces, p.object, r.namespace) {
 			continue
 		}
 		isAllowed = true
@@ -143,7 +151,8 @@ func (t *translator) attachRoute(r *routeState, ref *parentReference, p *parent)
 	case isAttached:
 		return nil
 	case sharesHost:
-		return problemf("HostnameConflict", "an HTTPRoute and a GRPCRoute cannot share a host on a listener, and the other is older")
+		return problemf("HostnameConflict",
+			"an HTTPRoute and a GRPCRoute cannot share a host on a listener, and the other is older")
 	case isAllowed:
 		return problemf("NoMatchingListenerHostname", "no listener takes any of the route's hostnames")
 	case isSelected:
@@ -177,7 +186,8 @@ func (t *translator) reportRoute(r *routeState, attachments []attachment) {
 	case newer != nil:
 		partly = problemf("UnsupportedValue", "Fall Back to the last valid value: %v", newer.err)
 	case len(r.unsupported) > 0:
-		partly = problemf("UnsupportedValue", "Dropped Rule or backend, whose requests get 500: %s", strings.Join(r.unsupported, "; "))
+		partly = problemf("UnsupportedValue", "Dropped Rule or backend, whose requests get 500: %s",
+			strings.Join(r.unsupported, "; "))
 	}
 	if unsupported == nil {
 		for _, l := range r.listeners {

@@ -9,8 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// routeRemains is what an invalid route says of its requests, in whatever shape. The decoder drops a field with a wrong name or
-// type, and the default in its place would close other requests than were meant. It is empty for a valid route.
+// routeRemains is what an invalid route says of its requests, in whatever shape. The decoder drops a field with a wrong
+// name or type, and the default in its place would close other requests than were meant. It is empty for a valid route.
 type routeRemains struct {
 	faults faultCounts
 
@@ -31,7 +31,8 @@ var guardingFilters = []string{"ExtensionRef", "ExternalAuth", filterRedirect, f
 // appendNamedFilters goes by a filter's type and by the field with its settings, since either may be the damaged one.
 func appendNamedFilters(types []string, keys, text string) []string {
 	for _, typ := range guardingFilters {
-		if (strings.EqualFold(text, typ) || strings.Contains(keys, strings.ToLower(typ))) && !slices.Contains(types, typ) {
+		if (strings.EqualFold(text, typ) || strings.Contains(keys, strings.ToLower(typ))) &&
+			!slices.Contains(types, typ) {
 			types = append(types, typ)
 		}
 	}
@@ -120,14 +121,16 @@ func walkTexts(value any, keys string, visit func(keys, text string)) {
 
 // appendIfPath leaves out what a filter redirects or rewrites to, and the values of headers and parameters.
 func appendIfPath(paths []string, keys, text string) []string {
-	if strings.HasPrefix(strings.TrimPrefix(text, "^"), "/") && !containsOneOf(keys, "filter", "replace", "header", "query") &&
+	if strings.HasPrefix(strings.TrimPrefix(text, "^"), "/") &&
+		!containsOneOf(keys, "filter", "replace", "header", "query") &&
 		len(paths) < maxMatchesPerRoute {
 		return append(paths, text)
 	}
 	return paths
 }
 
-// recoverHostname reads a host that has capitals, a port or a final dot, or is part of a URL. It returns "" if there is none.
+// recoverHostname reads a host that has capitals, a port or a final dot, or is part of a URL. It returns "" if there is
+// none.
 func recoverHostname(text string) hostname {
 	if _, rest, isURL := strings.Cut(text, "://"); isURL {
 		text = rest
@@ -155,7 +158,10 @@ func (r *routeRemains) mayHideMatches(rule int) bool {
 		return r.hasLostPlace || place{r.faults, "spec.rules"}.hasFault()
 	}
 	return len(r.strayPaths) > 0 ||
-		place{r.faults, indexPath("spec.rules", rule)}.hasFault("name", "filters", "backendRefs", "timeouts", "retry", "sessionPersistence")
+		place{
+			r.faults,
+			indexPath("spec.rules", rule),
+		}.hasFault("name", "filters", "backendRefs", "timeouts", "retry", "sessionPersistence")
 }
 
 func (r *routeRemains) matchAt(rule, match int) place {

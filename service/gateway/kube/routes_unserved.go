@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// A route that is invalid, or has lost its host to a route of the other kind, is not served here. Another controller may serve it, so
-// its rules that may be guarded keep their requests and answer 500.
+// A route that is invalid, or has lost its host to a route of the other kind, is not served here. Another controller
+// may serve it, so its rules that may be guarded keep their requests and answer 500.
 
 // unservedRule is what can be read of a rule.
 type unservedRule struct {
@@ -46,7 +46,8 @@ func (t *translator) closeGuardedRules(r *routeState, served *object) {
 	const reason = "is not served, and may restrict access"
 	for i, rule := range r.readUnservedRules() {
 		// With a last valid value, that stands for the route, unless the newer one asks for a check.
-		mayGuard := served == nil && t.mayHaveGuard(r, i, &rule) || served != nil && r.mayAddFilter(i, &rule, servedRules)
+		mayGuard := served == nil && t.mayHaveGuard(r, i, &rule) ||
+			served != nil && r.mayAddFilter(i, &rule, servedRules)
 		if !isAnnotated && !mayGuard && !t.hasForeignGuard(r, &rule) {
 			continue
 		}
@@ -56,12 +57,16 @@ func (t *translator) closeGuardedRules(r *routeState, served *object) {
 			t.warn(r.object, path, "%s; no listener is known to take it, so other routes may take its requests", reason)
 			continue
 		case rule.isWidened || r.remains.hasLostPlace || r.remains.mayHideMatches(i):
-			t.warn(r.object, path, "%s; what can be read of its requests is refused (500), but other routes may take some", reason)
+			t.warn(r.object, path,
+				"%s; what can be read of its requests is refused (500), but other routes may take some", reason)
 		default:
 			t.warn(r.object, path, "%s; its requests are refused (500)", reason)
 		}
 		route := failingRoute(gateway.Route{
-			Name: indexPath(r.key+"/", i) + suffix, Listeners: slices.Clone(names), Hosts: toStrings(r.hostnames), Matches: rule.matches,
+			Name:      indexPath(r.key+"/", i) + suffix,
+			Listeners: slices.Clone(names),
+			Hosts:     toStrings(r.hostnames),
+			Matches:   rule.matches,
 		}, r.String()+": "+path+" "+reason)
 		t.addUnservedRoute(r, route, rule.isWidened)
 		if len(r.remains.hosts) > 0 { // in addition, since a wrong guess must not narrow the route
@@ -79,7 +84,12 @@ func (r *routeState) isHTTP() bool { return r.kind == kindHTTPRoute || r.kind ==
 func (t *translator) addUnservedRoute(r *routeState, route gateway.Route, winsTies bool) {
 	switch spec := &t.result.Spec; {
 	case !r.isHTTP():
-		spec.Streams = append(spec.Streams, gateway.StreamRoute{Name: route.Name, Listeners: route.Listeners, Hosts: route.Hosts, Backends: route.Backends})
+		spec.Streams = append(spec.Streams, gateway.StreamRoute{
+			Name:      route.Name,
+			Listeners: route.Listeners,
+			Hosts:     route.Hosts,
+			Backends:  route.Backends,
+		})
 	case winsTies:
 		t.winnersOfTies = append(t.winnersOfTies, route)
 	default:
@@ -108,7 +118,9 @@ func (t *translator) attachToNamedParents(r *routeState) {
 // hasForeignGuard reports whether a rule would fail closed even if its route were served.
 func (t *translator) hasForeignGuard(r *routeState, rule *unservedRule) bool {
 	isForeign := func(f filterSpec) bool {
-		return !slices.Contains([]string{filterRequestHeaders, filterResponseHeaders, filterMirror, filterRedirect, filterRewrite, filterCORS}, f.Type)
+		return !slices.Contains([]string{
+			filterRequestHeaders, filterResponseHeaders, filterMirror, filterRedirect, filterRewrite, filterCORS,
+		}, f.Type)
 	}
 	isGuarded := func(b filteredBackend) bool {
 		id := b.targetID(r.namespace)
@@ -125,10 +137,12 @@ func (t *translator) hasForeignGuard(r *routeState, rule *unservedRule) bool {
 		len(t.policiesOn(r.objectID, r.labels, string(rule.Name))) > 0
 }
 
-// mayHaveGuard counts every filter, since one that redirects or removes a header protects a backend too, and every field of the
-// rule that is unknown here.
+// mayHaveGuard counts every filter, since one that redirects or removes a header protects a backend too, and every
+// field of the rule that is unknown here.
 func (t *translator) mayHaveGuard(r *routeState, index int, rule *unservedRule) bool {
-	if len(rule.Filters) > 0 || slices.ContainsFunc(rule.BackendRefs, func(b filteredBackend) bool { return len(b.Filters) > 0 }) ||
+	if len(rule.Filters) > 0 || slices.ContainsFunc(rule.BackendRefs, func(b filteredBackend) bool {
+		return len(b.Filters) > 0
+	}) ||
 		t.options.ExtendRoute != nil && r.isHTTP() || r.remains.hasStrayFilter {
 		return true
 	}
@@ -137,7 +151,8 @@ func (t *translator) mayHaveGuard(r *routeState, index int, rule *unservedRule) 
 		if strings.HasPrefix(fault.Path, "spec.rules[") && !strings.HasPrefix(fault.Path, own) {
 			continue
 		}
-		isLost := fault.Path == own || fault.Path == own+".name" || fault.Path == "spec.rules" // a policy may go by the name
+		// A policy may go by the name.
+		isLost := fault.Path == own || fault.Path == own+".name" || fault.Path == "spec.rules"
 		isUnknown := strings.HasPrefix(fault.Reason, manifest.UnknownField) && strings.Contains(fault.Path, "rule")
 		if isLost || isUnknown || strings.Contains(strings.ToLower(fault.Path), "filter") {
 			return true
@@ -146,31 +161,38 @@ func (t *translator) mayHaveGuard(r *routeState, index int, rule *unservedRule) 
 	return false
 }
 
-// mayAddFilter reports whether a rule has filters of which not even the type can be read, or names one that guards and that the same
-// rule of the last valid value lacks.
+// mayAddFilter reports whether a rule has filters of which not even the type can be read, or names one that guards and
+// that the same rule of the last valid value lacks.
 func (r *routeState) mayAddFilter(index int, rule *unservedRule, served []unservedRule) bool {
 	named := r.remains.strayFilters
 	if index < len(r.remains.ruleFilters) {
 		named = slices.Concat(named, r.remains.ruleFilters[index])
 	}
-	same := slices.IndexFunc(served, func(old unservedRule) bool { return reflect.DeepEqual(old.matches, rule.matches) })
+	same := slices.IndexFunc(served, func(old unservedRule) bool {
+		return reflect.DeepEqual(old.matches, rule.matches)
+	})
 	if same < 0 && rule.isWidened { // its matches do not tell which it is
 		same = index
 	}
-	if slices.ContainsFunc(named, func(typ string) bool { return same < 0 || same >= len(served) || !served[same].hasFilter(typ) }) {
+	if slices.ContainsFunc(named, func(typ string) bool {
+		return same < 0 || same >= len(served) || !served[same].hasFilter(typ)
+	}) {
 		return true
 	}
 	own := indexPath("spec.rules", index)
 	return slices.ContainsFunc(appendFieldErrors(nil, "", r.err), func(fault clusterparts.FieldError) bool {
 		field := strings.ToLower(fault.Path[strings.LastIndexByte(fault.Path, '.')+1:])
-		return strings.Contains(field, "filter") && (strings.HasPrefix(fault.Path, own) || !strings.HasPrefix(fault.Path, "spec.rules["))
+		return strings.Contains(field, "filter") &&
+			(strings.HasPrefix(fault.Path, own) || !strings.HasPrefix(fault.Path, "spec.rules["))
 	})
 }
 
 func (rule *unservedRule) hasFilter(typ string) bool {
 	isOfType := func(f filterSpec) bool { return f.Type == typ }
 	return slices.ContainsFunc(rule.Filters, isOfType) ||
-		slices.ContainsFunc(rule.BackendRefs, func(b filteredBackend) bool { return slices.ContainsFunc(b.Filters, isOfType) })
+		slices.ContainsFunc(rule.BackendRefs, func(b filteredBackend) bool {
+			return slices.ContainsFunc(b.Filters, isOfType)
+		})
 }
 
 func (r *routeState) readUnservedRules() (rules []unservedRule) {
@@ -182,7 +204,8 @@ func (r *routeState) readUnservedRules() (rules []unservedRule) {
 			for j, m := range written.Matches {
 				at := r.remains.matchAt(i, j)
 				match := gateway.Match{
-					Headers: rule.readValues(m.Headers, at.child("headers"), true), Query: rule.readValues(m.QueryParams, at.child("queryParams"), false),
+					Headers: rule.readValues(m.Headers, at.child("headers"), true),
+					Query:   rule.readValues(m.QueryParams, at.child("queryParams"), false),
 				}
 				rule.isWidened = rule.isWidened || at.hasFault()
 				if at.hasFault("headers", "queryParams", "method") ||
@@ -207,7 +230,9 @@ func (r *routeState) readUnservedRules() (rules []unservedRule) {
 				if at.hasFault("headers") || m.Method == nil && r.remains.mayHideMatches(i) ||
 					m.Method != nil && (match.Path+match.Prefix+match.Regexp == "" || checkServableMatch(match) != "") {
 					match, rule.isWidened = gateway.Match{Regexp: ".*"}, true
-					if m := m.Method; m != nil && m.Service != "" && m.Type == matchExact && grpcServicePattern.MatchString(m.Service) {
+					m := m.Method
+					if m != nil && m.Service != "" && m.Type == matchExact &&
+						grpcServicePattern.MatchString(m.Service) {
 						match = gateway.Match{Prefix: "/" + strings.TrimPrefix(m.Service, ".")}
 					}
 				}
@@ -247,7 +272,8 @@ func (m pathMatch) blurred() pathMatch {
 	return pathMatch{Value: m.Value}
 }
 
-// addStrayPaths adds the paths that were written but not decoded. Without them, an open "/api" would take a lost "/api/admin".
+// addStrayPaths adds the paths that were written but not decoded. Without them, an open "/api" would take a lost
+// "/api/admin".
 func (rule *unservedRule) addStrayPaths(paths []string, decoded []httpMatch) {
 	for _, path := range paths {
 		if !slices.ContainsFunc(decoded, func(m httpMatch) bool { return string(m.Path.Value) == path }) {
@@ -281,7 +307,9 @@ func (rule *unservedRule) addMatch(match gateway.Match, path pathMatch) {
 func (rule *unservedRule) readValues(written []valueMatch, at place, areHeaders bool) (matches []gateway.ValueMatch) {
 	for i, m := range written {
 		match := m.toValueMatch()
-		if areHeaders && slices.ContainsFunc(matches, func(m gateway.ValueMatch) bool { return strings.EqualFold(m.Name, match.Name) }) {
+		if areHeaders && slices.ContainsFunc(matches, func(m gateway.ValueMatch) bool {
+			return strings.EqualFold(m.Name, match.Name)
+		}) {
 			continue
 		}
 		if m.Name == "" || areHeaders && checkMatchableHeader(m.Name) != "" {

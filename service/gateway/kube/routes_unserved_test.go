@@ -47,7 +47,8 @@ func TestInvalidRouteKeepsTheRequestsThatItMayGuard(t *testing.T) {
 		"header":     {"matches: [{headers: [{name: Connection, value: x}]}], " + loginFilter, "", "500", "500"},
 	} {
 		b.apply(routeDocument("HTTPRoute a-"+host, "hostnames: ["+host+"], "+backendRules("a")))
-		route := routeDocument("HTTPRoute "+host, "hostnames: ["+host+"], rules: [{"+c.rule+"}, {matches: [{path: {value: /shop}}]}]")
+		route := routeDocument("HTTPRoute "+host,
+			"hostnames: ["+host+"], rules: [{"+c.rule+"}, {matches: [{path: {value: /shop}}]}]")
 		if c.annotation != "" || host == "policy" {
 			route = strings.Replace(route, ", {matches: [{path: {value: /shop}}]}", "", 1)
 		}
@@ -59,7 +60,8 @@ func TestInvalidRouteKeepsTheRequestsThatItMayGuard(t *testing.T) {
 		b.expectFacts(host + ">gw Accepted=False UnsupportedValue")
 	}
 	b.applyInvalid(routeDocument("HTTPRoute capitals", "hostnames: ['Open:80'], rules: [{"+admin+loginFilter+"}]"))
-	b.applyInvalid(routeDocument("GRPCRoute grpc", "hostnames: [open], rules: [{matches: [{method: {service: a.Admin, method: '-'}}], "+loginFilter+"}]"))
+	b.applyInvalid(routeDocument("GRPCRoute grpc",
+		"hostnames: [open], rules: [{matches: [{method: {service: a.Admin, method: '-'}}], "+loginFilter+"}]"))
 	b.expectAnswers("http://open/admin => 500", "http://open/a.Admin/Drop => 500", "http://open/shop => a")
 	b.expectFacts("warning HTTPRoute default/capitals spec.rules[0]")
 }
@@ -67,7 +69,8 @@ func TestInvalidRouteKeepsTheRequestsThatItMayGuard(t *testing.T) {
 func TestInvalidRouteClosesOnlyWhatItCouldServe(t *testing.T) {
 	b := newTestbed(t, Options{})
 	b.startServices("a")
-	b.apply(gatewayDocument("gw", "listeners: [{name: http, port: 80, protocol: HTTP}]") + routeDocument("HTTPRoute old @2020", backendRules("a")))
+	b.apply(gatewayDocument("gw", "listeners: [{name: http, port: 80, protocol: HTTP}]") +
+		routeDocument("HTTPRoute old @2020", backendRules("a")))
 	b.applyInvalid(routeDocument("HTTPRoute stranger/r", "hostnames: [X], rules: [{"+loginFilter+"}]"))
 	b.applyInvalid(routeDocument("HTTPRoute a-young @2021", "rules: [{"+loginFilter+", backendRefs: [{name: a}]}]"))
 	b.expectAnswers("http://x/ => a")
@@ -77,16 +80,23 @@ func TestLastValidRouteDoesNotHideANewGuard(t *testing.T) {
 	b := newTestbed(t, Options{})
 	b.startServices("a")
 	route := func(filters string) string {
-		return routeDocument("HTTPRoute r", "rules: [{matches: [{path: {value: /admin}}], backendRefs: [{name: a, port: 80}], "+filters+
-			"}, {backendRefs: [{name: a, port: 80}]}]")
+		return routeDocument("HTTPRoute r",
+			"rules: [{matches: [{path: {value: /admin}}], backendRefs: [{name: a, port: 80}], "+filters+
+				"}, {backendRefs: [{name: a, port: 80}]}]")
 	}
 	b.apply(plainGateway + route("filters: []"))
 	b.applyInvalid(route("filters: [{type: URLRewrite}]"))
 	b.expectAnswers("http://x/admin => a")
 	const removal = "filters: [{type: RequestHeaderModifier, requestHeaderModifier: {remove: [Role]}}]"
 	for _, filters := range []string{
-		loginFilter + ", timeouts: 1", removal + ", timeouts: 1", "filters: {type: ExtensionRef}", "filters: login", "filters: [login]",
-		"filter: [{type: Login}]", strings.Replace(loginFilter, "filters", "flters", 1), "extensionRef: {name: login}",
+		loginFilter + ", timeouts: 1",
+		removal + ", timeouts: 1",
+		"filters: {type: ExtensionRef}",
+		"filters: login",
+		"filters: [login]",
+		"filter: [{type: Login}]",
+		strings.Replace(loginFilter, "filters", "flters", 1),
+		"extensionRef: {name: login}",
 		"filters: [{type: RequestRedirect, requestRedirect: {statusCode: 200}}]",
 	} {
 		b.applyInvalid(route(filters))
@@ -100,9 +110,11 @@ func TestLastValidRouteDoesNotHideANewGuard(t *testing.T) {
 func TestUnservedRoutesOfOtherKindsKeepWhatTheyGuard(t *testing.T) {
 	b := newTestbed(t, Options{})
 	b.startServices("a")
-	b.apply(gatewayDocument("gw", "listeners: [{name: http, port: 80, protocol: HTTP}, {name: tcp, port: 81, protocol: TCP}]") +
+	b.apply(gatewayDocument("gw",
+		"listeners: [{name: http, port: 80, protocol: HTTP}, {name: tcp, port: 81, protocol: TCP}]") +
 		routeDocument("HTTPRoute old @2020", backendRules("a")) + securityPolicy(kindTCPRoute, "first") +
-		routeDocument("GRPCRoute young @2021", "rules: [{matches: [{method: {service: Admin}}], "+loginFilter+"}, {matches: [{method: {service: Shop}}]}]") +
+		routeDocument("GRPCRoute young @2021", "rules: [{matches: [{method: {service: Admin}}], "+loginFilter+
+			"}, {matches: [{method: {service: Shop}}]}]") +
 		routeDocument("TCPRoute second", backendRules("a")))
 	b.expectAnswers("http://x/Admin/Drop => 500", "http://x/Shop/List => a", "http://x:81/ => a")
 	b.expectFacts("young>gw Accepted=False HostnameConflict")
@@ -112,9 +124,11 @@ func TestUnservedRoutesOfOtherKindsKeepWhatTheyGuard(t *testing.T) {
 
 func TestInvalidObjectKeepsWhatAHookMayGuard(t *testing.T) {
 	b := newNginxTestbed(t, Options{ExtendRoute: func(Object, string, *gateway.Route) error { return nil }})
-	b.apply(gatewayDocument("gw", "listeners: [{name: http, port: 81, protocol: HTTP}]") + routeDocument("HTTPRoute open", backendRules("a")) +
+	b.apply(gatewayDocument("gw", "listeners: [{name: http, port: 81, protocol: HTTP}]") +
+		routeDocument("HTTPRoute open", backendRules("a")) +
 		ingressOf("open", "x Prefix / a"))
-	b.applyInvalid(routeDocument("HTTPRoute r", "rules: [{matches: [{path: {value: /admin}}], backendRefs: [{name: a}]}]"))
+	b.applyInvalid(routeDocument("HTTPRoute r",
+		"rules: [{matches: [{path: {value: /admin}}], backendRefs: [{name: a}]}]"))
 	b.applyInvalid(strings.Replace(ingressOf("i", "x Prefix /admin b"), "spec: {", "spec: {tsl: [], ", 1))
 	b.expectAnswers("http://x:81/admin => 500", "http://x:81/ => a", "http://x/admin => 500", "http://x/ => a")
 }
@@ -136,10 +150,17 @@ func TestGuardedRuleWhoseMatchesCannotBeRead(t *testing.T) {
 	}
 }
 
-// damageEach calls try after each slip in each part of a JSON value, and undoes it. isLossy: what the part said is gone.
+// damageEach calls try after each slip in each part of a JSON value, and undoes it. isLossy: what the part said is
+// gone.
 func damageEach(path string, value any, try func(slip string, isLossy bool)) {
 	replace := func(path string, old any, set func(any)) {
-		slips := map[string]any{"in a list": []any{old}, "in an object": map[string]any{"x": old}, "a number": 1.5, "null": nil, "a text": "?"}
+		slips := map[string]any{
+			"in a list":    []any{old},
+			"in an object": map[string]any{"x": old},
+			"a number":     1.5,
+			"null":         nil,
+			"a text":       "?",
+		}
 		if list, is := old.([]any); is {
 			slips["no list"] = list[0]
 		}
@@ -181,9 +202,11 @@ func TestNoSlipOpensAGuardedRouteSilently(t *testing.T) {
 		b := newTestbed(t, Options{})
 		b.startServices("a")
 		const backend = "backendRefs: [{name: a, port: 80}]"
-		b.apply(plainGateway + routeDocument(c.kind+" open @2020", "hostnames: [x], rules: [{"+backend+"}, {matches: ["+c.open+"], "+backend+"}]"))
+		b.apply(plainGateway + routeDocument(c.kind+" open @2020",
+			"hostnames: [x], rules: [{"+backend+"}, {matches: ["+c.open+"], "+backend+"}]"))
 		var route map[string]any
-		text := routeDocument(c.kind+" guarded", "hostnames: [x], rules: [{name: r, matches: [{"+c.match+"}], "+loginFilter+", "+backend+"}]")
+		text := routeDocument(c.kind+" guarded",
+			"hostnames: [x], rules: [{name: r, matches: [{"+c.match+"}], "+loginFilter+", "+backend+"}]")
 		if err := json.Unmarshal(splitDocuments(text)[0], &route); err != nil {
 			t.Fatal(err)
 		}
@@ -199,7 +222,9 @@ func TestNoSlipOpensAGuardedRouteSilently(t *testing.T) {
 			if b.SetObject(o) == nil || b.Sync(0) != nil {
 				t.Fatalf("%s: want an invalid object and valid routes", slip)
 			}
-			isAdmitted := slices.ContainsFunc(b.Warnings(), func(w clusterparts.FieldError) bool { return strings.Contains(w.Reason, "other routes may take") })
+			isAdmitted := slices.ContainsFunc(b.Warnings(), func(w clusterparts.FieldError) bool {
+				return strings.Contains(w.Reason, "other routes may take")
+			})
 			if got, _ := b.send("http://x" + c.path + " Role:admin"); got != "500" && (!isLossy || !isAdmitted) {
 				t.Errorf("%s, %s: got %s with %v", c.match, slip, got, b.Warnings())
 			}

@@ -12,7 +12,8 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// translateRules adds a route's rules to the Spec. It also runs for a route that no listener takes, to resolve its references.
+// translateRules adds a route's rules to the Spec. It also runs for a route that no listener takes, to resolve its
+// references.
 func (t *translator) translateRules(r *routeState) {
 	routes, streams := t.buildRules(r, &gatewayState{}, true)
 	groups := []listenerGroup{{listeners: r.listeners}}
@@ -29,14 +30,16 @@ func (t *translator) translateRules(r *routeState) {
 			continue // a route that names no listener would be served by all
 		}
 		if group.gateway != nil {
-			routes, streams = t.buildRules(&routeState{object: r.object, hostnames: r.hostnames}, group.gateway, !group.isPassthrough)
+			routes, streams = t.buildRules(&routeState{object: r.object, hostnames: r.hostnames}, group.gateway,
+				!group.isPassthrough)
 		}
 		suffix := ""
 		if i > 0 {
 			suffix = "@" + names[0]
 		}
 		refusalsOf := func(rule string) []*refusal {
-			return slices.Concat(annotations.refusals, t.policiesOn(r.objectID, r.labels, rule), t.policiesAbove(group.listeners))
+			return slices.Concat(annotations.refusals, t.policiesOn(r.objectID, r.labels, rule),
+				t.policiesAbove(group.listeners))
 		}
 		for j, rule := range routes {
 			rule.route.Name, rule.route.Listeners = rule.route.Name+suffix, slices.Clone(names)
@@ -120,7 +123,9 @@ type builtRule struct {
 	route gateway.Route
 }
 
-func (t *translator) buildRules(r *routeState, g *gatewayState, terminatesTLS bool) (routes []builtRule, streams []gateway.StreamRoute) {
+func (t *translator) buildRules(
+	r *routeState, g *gatewayState, terminatesTLS bool,
+) (routes []builtRule, streams []gateway.StreamRoute) {
 	b := ruleBuilder{translator: t, route: r, gateway: g, protocol: clusterparts.TCP}
 	switch spec := r.body.(type) {
 	case *httpRouteSpec:
@@ -180,7 +185,8 @@ func (b *ruleBuilder) buildHTTPRule(index int, rule *httpRule) gateway.Route {
 		case matchPrefix:
 			match.Prefix = string(m.Path.Value)
 			if strings.HasSuffix(match.Prefix, "*") {
-				b.warn(b.route.object, indexPath(indexPath("spec.rules", index)+".matches", i)+".path", "is taken as a prefix, not as a pattern")
+				b.warn(b.route.object, indexPath(indexPath("spec.rules", index)+".matches", i)+".path",
+					"is taken as a prefix, not as a pattern")
 			}
 		default:
 			match.Regexp = string(m.Path.Value)
@@ -200,7 +206,8 @@ func (b *ruleBuilder) buildHTTPRule(index int, rule *httpRule) gateway.Route {
 	return b.applyActions(route, index, &rule.ruleActions)
 }
 
-// silenceAllowedBy returns 0, for the gateway's default, unless a timeout is longer than a minute or is turned off by 0s.
+// silenceAllowedBy returns 0, for the gateway's default, unless a timeout is longer than a minute or is turned off by
+// 0s.
 func silenceAllowedBy(timeouts *timeoutsSpec) time.Duration {
 	switch longest := cmp.Or(timeouts.BackendRequest.orZero(), timeouts.Request.orZero()); {
 	case longest > time.Minute:
@@ -237,7 +244,9 @@ func (m valueMatch) toValueMatch() gateway.ValueMatch {
 
 func (b *ruleBuilder) buildHeaderMatches(rule, match int, headers []valueMatch) (matches []gateway.ValueMatch) {
 	for i, h := range headers {
-		if slices.ContainsFunc(matches, func(m gateway.ValueMatch) bool { return strings.EqualFold(m.Name, string(h.Name)) }) {
+		if slices.ContainsFunc(matches, func(m gateway.ValueMatch) bool {
+			return strings.EqualFold(m.Name, string(h.Name))
+		}) {
 			path := indexPath(indexPath(indexPath("spec.rules", rule)+".matches", match)+".headers", i)
 			b.warn(b.route.object, path, "is not honoured: only the first match of a header counts")
 		} else {
@@ -284,6 +293,8 @@ func (b *ruleBuilder) buildStickyCookie(routeName, path string, spec *sessionPer
 	hash := sha256.Sum256([]byte(routeName))
 	lifetime := spec.AbsoluteTimeout.orZero()
 	return &gateway.StickyCookie{
-		Name: cmp.Or(spec.SessionName, "session-"+hex.EncodeToString(hash[:6])), Lifetime: lifetime, Persistent: spec.isPermanent(),
+		Name:       cmp.Or(spec.SessionName, "session-"+hex.EncodeToString(hash[:6])),
+		Lifetime:   lifetime,
+		Persistent: spec.isPermanent(),
 	}
 }

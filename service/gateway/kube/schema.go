@@ -20,7 +20,8 @@ import (
 type decoding struct {
 	apiVersion string
 	faults     *manifest.Faults
-	undecoded  map[string]bool // paths whose values were dropped, so that further faults there would only follow from that
+	// Paths whose values were dropped, so that further faults there would only follow from that.
+	undecoded map[string]bool
 }
 
 // field is a place in the manifest that is being validated.
@@ -310,7 +311,9 @@ func checkHostname(s string) string {
 
 // checkToken checks the name of a header, query parameter or cookie (RFC 9110, section 5.6.2).
 func checkToken(s string) string {
-	if strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`"(),/:;<=>?@[\]{}`, r) }) {
+	if strings.ContainsFunc(s, func(r rune) bool {
+		return r <= ' ' || r > '~' || strings.ContainsRune(`"(),/:;<=>?@[\]{}`, r)
+	}) {
 		return "must consist of letters, digits and !#$%&'*+-.^_`|~"
 	}
 	return checkLength(s, 1, 256)

@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// keyMaterial is the body of a Secret or ConfigMap. It is parsed once, when it is first referred to, so that a change of routes
-// parses no private key, and the gateway sees the same certificates as before.
+// keyMaterial is the body of a Secret or ConfigMap. It is parsed once, when it is first referred to, so that a change
+// of routes parses no private key, and the gateway sees the same certificates as before.
 type keyMaterial struct {
 	keyPair     func() (tls.Certificate, error)
 	authorities func() ([]byte, error) // as PEM
@@ -103,7 +103,8 @@ func decodeConfigMap(data []byte, root field) (*metadata, any) {
 		BinaryData map[string]string `json:"binaryData"`
 	}
 	root.decodeStrictly(data, &configMap)
-	return &configMap.Metadata, newKeyMaterial(mergeData(root.child("binaryData"), configMap.BinaryData, configMap.Data))
+	return &configMap.Metadata,
+		newKeyMaterial(mergeData(root.child("binaryData"), configMap.BinaryData, configMap.Data))
 }
 
 // decodeNamespace returns the namespace's labels as its body.

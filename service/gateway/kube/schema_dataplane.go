@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// The gateway refuses a few values that the API server takes, and it refuses a Spec as a whole. So it is asked about each such value
-// while the manifest is decoded, which keeps its rules in one place.
+// The gateway refuses a few values that the API server takes, and it refuses a Spec as a whole. So it is asked about
+// each such value while the manifest is decoded, which keeps its rules in one place.
 
 // checkServable returns why the gateway would refuse a route, or "".
 func checkServable(route gateway.Route) string {
@@ -57,8 +57,8 @@ func checkServableOrigin(origin string) string {
 	return checkServable(gateway.Route{CORS: &gateway.CORS{Origins: []string{origin}}})
 }
 
-// toPathMatch matches the path "/service/method" of a gRPC call. The gateway's order of exact paths, prefixes and expressions is
-// then the API's order of service and method, service alone, and method alone.
+// toPathMatch matches the path "/service/method" of a gRPC call. The gateway's order of exact paths, prefixes and
+// expressions is then the API's order of service and method, service alone, and method alone.
 func (m *methodMatch) toPathMatch() gateway.Match {
 	service := strings.TrimPrefix(m.Service, ".")
 	switch {
@@ -72,7 +72,8 @@ func (m *methodMatch) toPathMatch() gateway.Match {
 	return gateway.Match{Path: "/" + service + "/" + m.Method}
 }
 
-// toSegmentPattern turns an expression for a whole name into one for a segment of a path, where "^" and "$" would never match.
+// toSegmentPattern turns an expression for a whole name into one for a segment of a path, where "^" and "$" would never
+// match.
 func toSegmentPattern(expression string) string {
 	if parsed, err := syntax.Parse(expression, syntax.Perl); err == nil && dropAnchors(parsed) {
 		expression = parsed.String()

@@ -43,7 +43,8 @@ func validateFilters(f field, filters []filterSpec, checkFilter func(field, *fil
 	redirects, rewrites := false, false
 	for i := range filters {
 		checkFilter(f.element(i), &filters[i])
-		redirects, rewrites = redirects || filters[i].Type == filterRedirect, rewrites || filters[i].Type == filterRewrite
+		redirects = redirects || filters[i].Type == filterRedirect
+		rewrites = rewrites || filters[i].Type == filterRewrite
 	}
 	if redirects && rewrites {
 		f.refuse("must not have both RequestRedirect and URLRewrite")
@@ -51,7 +52,8 @@ func validateFilters(f field, filters []filterSpec, checkFilter func(field, *fil
 }
 
 func (s *filterSpec) validate(f field) {
-	requireOneOf(f.child("type"), s.Type, filterRequestHeaders, filterResponseHeaders, filterMirror, filterRedirect, filterRewrite,
+	requireOneOf(f.child("type"), s.Type, filterRequestHeaders, filterResponseHeaders, filterMirror, filterRedirect,
+		filterRewrite,
 		filterCORS, filterExternalAuth, filterExtension)
 	validateMember(f, "requestHeaderModifier", s.RequestHeaderModifier, s.Type, filterRequestHeaders)
 	validateMember(f, "responseHeaderModifier", s.ResponseHeaderModifier, s.Type, filterResponseHeaders)
@@ -70,7 +72,8 @@ func validateMember[T any, P validator[T]](f field, name string, member *T, unio
 
 func (s *filterSpec) replacesPrefix() bool {
 	replaces := func(m *pathModifier) bool { return m != nil && m.ReplacePrefixMatch != nil }
-	return s.RequestRedirect != nil && replaces(s.RequestRedirect.Path) || s.URLRewrite != nil && replaces(s.URLRewrite.Path)
+	return s.RequestRedirect != nil && replaces(s.RequestRedirect.Path) ||
+		s.URLRewrite != nil && replaces(s.URLRewrite.Path)
 }
 
 type headerModifier struct {
@@ -205,7 +208,8 @@ func (s *corsSpec) validate(f field) {
 	validateAllowList(f.child("allowOrigins"), s.AllowOrigins, 64)
 	for i, origin := range s.AllowOrigins {
 		f.child("allowOrigins").element(i).check(cmp.Or(checkLength(origin, 0, 253),
-			checkPattern(origin, originPattern, `"*" or an origin such as https://*.example.com:8443`), checkServableOrigin(origin)))
+			checkPattern(origin, originPattern, `"*" or an origin such as https://*.example.com:8443`),
+			checkServableOrigin(origin)))
 	}
 	validateAllowList(f.child("allowMethods"), s.AllowMethods, 9)
 	for i, method := range s.AllowMethods {

@@ -52,7 +52,8 @@ func (s *gatewaySpec) validate(f field) {
 	})
 	validateOptional(f, "infrastructure", s.Infrastructure)
 	defaultEnum(f.child("defaultScope"), &s.DefaultScope, "None", "All")
-	defaultEnum(f.child("allowedListeners.namespaces.from"), &s.AllowedListeners.Namespaces.From, "None", "Same", "Selector", "All")
+	defaultEnum(f.child("allowedListeners.namespaces.from"), &s.AllowedListeners.Namespaces.From, "None", "Same",
+		"Selector", "All")
 	validateOptional(f, "tls.frontend", s.TLS.Frontend)
 	validateOptional(f, "tls.backend.clientCertificateRef", s.TLS.Backend.ClientCertificateRef)
 }
@@ -70,8 +71,10 @@ type addressSpec struct {
 func (a *addressSpec) validate(f field) {
 	a.Type = cmp.Or(a.Type, addressIP)
 	switch {
-	case a.Type != addressIP && a.Type != addressHostname && a.Type != "NamedAddress" && checkPrefixedName(string(a.Type)) != "":
-		f.child("type").refuse("is %q; must be IPAddress, Hostname, NamedAddress, or a name with a domain prefix", a.Type)
+	case a.Type != addressIP && a.Type != addressHostname && a.Type != "NamedAddress" &&
+		checkPrefixedName(string(a.Type)) != "":
+		f.child("type").refuse("is %q; must be IPAddress, Hostname, NamedAddress, or a name with a domain prefix",
+			a.Type)
 	case a.Value == "":
 	case a.Type == addressIP:
 		if ip, err := netip.ParseAddr(a.Value); err != nil || ip.Zone() != "" {

@@ -96,7 +96,8 @@ func (p *ingressPath) validate(f field) {
 		p.Path = cmp.Or(p.Path, "/")
 	}
 	// Whether a path is a pattern depends on the other Ingresses of its host, so the translation checks the rest.
-	mayBePattern := p.PathType == pathImplementationSpecific || p.PathType == pathPrefix && strings.ContainsAny(p.Path, patternMarks)
+	mayBePattern := p.PathType == pathImplementationSpecific ||
+		p.PathType == pathPrefix && strings.ContainsAny(p.Path, patternMarks)
 	if !mayBePattern || !strings.HasPrefix(p.Path, "/") {
 		f.child("path").check(checkPath(p.Path))
 	}

@@ -71,7 +71,8 @@ func validateParents(f field, parents []parentReference) {
 			case *p.Group != *q.Group || p.targetID("") != q.targetID(""):
 				continue
 			case (p.SectionName == "") != (q.SectionName == "") || (p.Port == 0) != (q.Port == 0):
-				f.element(i).refuse("has the same parent as element %d, so both must give sectionName, or port, or both", j)
+				f.element(i).
+					refuse("has the same parent as element %d, so both must give sectionName, or port, or both", j)
 			case p.SectionName == q.SectionName && p.Port == q.Port:
 				f.element(i).refuse("has the same parent, sectionName and port as element %d", j)
 			}
@@ -143,7 +144,8 @@ func (s *backendTLSPolicySpec) validate(f field) {
 		for j, q := range s.TargetRefs[:i] {
 			distinct := p.SectionName != "" && q.SectionName != "" && p.SectionName != q.SectionName
 			if p.refersTo(*q.Group, q.Kind) && p.Name == q.Name && !distinct {
-				targets.element(i).refuse("has the same target as element %d, so each must give a sectionName of its own", j)
+				targets.element(i).
+					refuse("has the same target as element %d, so each must give a sectionName of its own", j)
 			}
 		}
 	}
@@ -189,6 +191,7 @@ func (n *subjectAltName) validate(f field) {
 	f.requireExactlyIf("hostname", n.Hostname != "", n.Type, "Hostname")
 	f.requireExactlyIf("uri", n.URI != "", n.Type, "URI")
 	if n.URI != "" {
-		f.child("uri").check(checkPattern(string(n.URI), uriPattern, "an absolute URI, such as spiffe://example.com/web"))
+		f.child("uri").check(checkPattern(string(n.URI), uriPattern,
+			"an absolute URI, such as spiffe://example.com/web"))
 	}
 }

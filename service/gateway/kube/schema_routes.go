@@ -101,7 +101,9 @@ func (r *httpRule) validate(f field) {
 			f.refuse("replaces a prefix, so the rule must have exactly one match, of type PathPrefix")
 		}
 	})
-	if len(r.BackendRefs) > 0 && slices.ContainsFunc(r.Filters, func(s filterSpec) bool { return s.RequestRedirect != nil }) {
+	if len(r.BackendRefs) > 0 && slices.ContainsFunc(r.Filters, func(s filterSpec) bool {
+		return s.RequestRedirect != nil
+	}) {
 		f.child("backendRefs").refuse("is not allowed in a rule with a RequestRedirect filter")
 	}
 	validateOptional(f, "timeouts", r.Timeouts)
@@ -118,7 +120,9 @@ type httpMatch struct {
 func (m *httpMatch) validate(f field) {
 	m.Path.validate(f.child("path"))
 	validateHeaderMatches(f.child("headers"), m.Headers)
-	validateValueMatches(f.child("queryParams"), m.QueryParams, func(s string) string { return checkLength(s, 0, 1024) })
+	validateValueMatches(f.child("queryParams"), m.QueryParams, func(s string) string {
+		return checkLength(s, 0, 1024)
+	})
 	if m.Method != "" {
 		requireOneOf(f.child("method"), m.Method, httpMethods...)
 	}
@@ -290,7 +294,8 @@ func (m *methodMatch) validate(f field) {
 		f.child("service").check(checkRegexp(m.Service))
 		f.child("method").check(checkRegexp(m.Method))
 	} else {
-		f.child("service").check(checkPattern(m.Service, grpcServicePattern, "the name of a gRPC service, such as shop.v1.Cart"))
+		f.child("service").check(checkPattern(m.Service, grpcServicePattern,
+			"the name of a gRPC service, such as shop.v1.Cart"))
 		f.child("method").check(checkPattern(m.Method, grpcMethodPattern, "the name of a gRPC method, such as AddItem"))
 	}
 }

@@ -71,7 +71,8 @@ func TestRedirectsUseThePortOfTheManifest(t *testing.T) {
 	b := newTestbed(t, Options{ListenPort: func(port uint16) uint16 { return port + 8000 }})
 	b.apply(plainGateway + routeDocument("HTTPRoute r", `rules: [{matches: [{path: {value: /foo}}],
 		filters: [{type: RequestRedirect, requestRedirect: {path: {type: ReplacePrefixMatch, replacePrefixMatch: ""}}}]}]`))
-	if answer, response := b.send("http://x:8080/foo/"); answer != "302" || response.Header.Get("Location") != "http://x/" {
+	answer, response := b.send("http://x:8080/foo/")
+	if answer != "302" || response.Header.Get("Location") != "http://x/" {
 		t.Errorf("got %s to %q", answer, response.Header.Get("Location"))
 	}
 }
@@ -79,7 +80,8 @@ func TestRedirectsUseThePortOfTheManifest(t *testing.T) {
 func TestSessionsStayWithTheirEndpoint(t *testing.T) {
 	b := newTestbed(t, Options{})
 	b.startService("default/a", 5, nil)
-	b.apply(plainGateway + routeDocument("HTTPRoute r", "rules: [{sessionPersistence: {}, backendRefs: [{name: a, port: 80}]}]"))
+	b.apply(plainGateway + routeDocument("HTTPRoute r",
+		"rules: [{sessionPersistence: {}, backendRefs: [{name: a, port: 80}]}]"))
 	_, first := b.send("http://x/")
 	cookie, _, _ := strings.Cut(first.Header.Get("Set-Cookie"), ";")
 	b.apply(routeDocument("HTTPRoute unrelated", "hostnames: [z]"))
@@ -105,7 +107,8 @@ func TestMutualTLSOnBothSides(t *testing.T) {
 	})
 	b.apply(keyDocuments() + routeDocument("HTTPRoute r", backendRules("secure")) +
 		policyDocument("p", "", "hostname: secure.example.com, "+caRefs) +
-		gatewayDocument("gw", "tls: {backend: {clientCertificateRef: {name: tls}}, frontend: {default: {validation: {"+caRefs+"}}}}, listeners: ["+httpsListener+"]"))
+		gatewayDocument("gw", "tls: {backend: {clientCertificateRef: {name: tls}}, frontend: {default: {validation: {"+
+			caRefs+"}}}}, listeners: ["+httpsListener+"]"))
 	b.expectAnswers("https://www.example.com/ => error")
 	b.client.TLSClientConfig.Certificates = []tls.Certificate{issueKeyPair()}
 	b.expectAnswers("https://www.example.com/ => secure")

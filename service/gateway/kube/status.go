@@ -7,15 +7,16 @@ import (
 	"time"
 )
 
-// Status is what has become of one object. Its JSON form is the status of that kind in Kubernetes, so only the fields of the kind
-// are set. Parents and Ancestors hold the entries of this controller alone: who writes them to an API server must keep those of
-// others. A Status is immutable, including everything that it points to.
+// Status is what has become of one object. Its JSON form is the status of that kind in Kubernetes, so only the fields
+// of the kind are set. Parents and Ancestors hold the entries of this controller alone: who writes them to an API
+// server must keep those of others. A Status is immutable, including everything that it points to.
 type Status struct {
 	Kind      string `json:"-"`
 	Namespace string `json:"-"`
 	Name      string `json:"-"`
 
-	Conditions           Conditions         `json:"conditions,omitempty"`           // GatewayClass, Gateway, ListenerSet
+	// GatewayClass, Gateway, ListenerSet.
+	Conditions           Conditions         `json:"conditions,omitempty"`
 	SupportedFeatures    []SupportedFeature `json:"supportedFeatures,omitempty"`    // GatewayClass
 	Addresses            []Address          `json:"addresses,omitempty"`            // Gateway
 	AttachedListenerSets *int               `json:"attachedListenerSets,omitempty"` // Gateway
@@ -30,11 +31,12 @@ func (s Status) Key() string { return Key(s.Kind, s.Namespace, s.Name) }
 
 // Condition is Kubernetes' condition. Types and reasons are those of the Gateway API.
 type Condition struct {
-	Type               string    `json:"type"`   // "Accepted", "Programmed", "ResolvedRefs", ...
-	Status             string    `json:"status"` // "True" or "False"
-	Reason             string    `json:"reason"`
-	Message            string    `json:"message"`
-	ObservedGeneration int64     `json:"observedGeneration,omitempty"` // metadata.generation of the value that is served
+	Type    string `json:"type"`   // "Accepted", "Programmed", "ResolvedRefs", ...
+	Status  string `json:"status"` // "True" or "False"
+	Reason  string `json:"reason"`
+	Message string `json:"message"`
+	// metadata.generation of the value that is served.
+	ObservedGeneration int64     `json:"observedGeneration,omitempty"`
 	LastTransitionTime time.Time `json:"lastTransitionTime"`
 }
 
@@ -154,9 +156,15 @@ func (t *translator) setStatus(o *object, s Status) {
 // keepTransitionTimes gives each condition that has not flipped the time that it had before.
 func (s *Status) keepTransitionTimes(before Status) {
 	s.Conditions.keepTimesOf(before.Conditions)
-	keepEntryTimes(s.Listeners, before.Listeners, func(l *ListenerStatus) (string, Conditions) { return l.Name, l.Conditions })
-	keepEntryTimes(s.Parents, before.Parents, func(p *ParentStatus) (ParentRef, Conditions) { return p.ParentRef, p.Conditions })
-	keepEntryTimes(s.Ancestors, before.Ancestors, func(a *AncestorStatus) (ParentRef, Conditions) { return a.AncestorRef, a.Conditions })
+	keepEntryTimes(s.Listeners, before.Listeners, func(l *ListenerStatus) (string, Conditions) {
+		return l.Name, l.Conditions
+	})
+	keepEntryTimes(s.Parents, before.Parents, func(p *ParentStatus) (ParentRef, Conditions) {
+		return p.ParentRef, p.Conditions
+	})
+	keepEntryTimes(s.Ancestors, before.Ancestors, func(a *AncestorStatus) (ParentRef, Conditions) {
+		return a.AncestorRef, a.Conditions
+	})
 }
 
 func keepEntryTimes[E any, K comparable](entries, before []E, split func(*E) (K, Conditions)) {

@@ -11,16 +11,18 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// Snapshot is all that is known at one moment. The order of its elements does not matter, except that of two valid objects with
-// the same key the later counts.
+// Snapshot is all that is known at one moment. The order of its elements does not matter, except that of two valid
+// objects with the same key the later counts.
 type Snapshot struct {
-	// Objects may include invalid ones. A valid object with the same key is then taken as the last good value, and served.
+	// Objects may include invalid ones. A valid object with the same key is then taken as the last good value, and
+	// served.
 	Objects []Object
 
 	// Services are the backends. Only their ports, types and annotations are read.
 	Services []clusterparts.Service
 
-	// ListenErrors holds, by name, the listeners of an earlier translation whose addresses could not be bound. They are left out.
+	// ListenErrors holds, by name, the listeners of an earlier translation whose addresses could not be bound. They are
+	// left out.
 	ListenErrors map[string]error
 
 	// Time is the LastTransitionTime of all conditions.
@@ -29,28 +31,29 @@ type Snapshot struct {
 
 // Translation is what a snapshot means.
 type Translation struct {
-	// Spec has a listener "Gateway/namespace/name/listener", or "ListenerSet/...", for each listener that can be served. If that has
-	// several addresses, the names end in "@address". It has a route "Kind/namespace/name/rule" for each rule, where rule is the
-	// name or else "[index]", and "Ingress/namespace/name/[rule][path]" for each path. A rule has further routes, whose names end in
-	// "@listener", only if its listeners must connect to a backend with different TLS settings. A path has further routes for a
-	// canary's header and cookie, whose names begin with its own. So does the name of a route that answers 500 for a guarded rule that
-	// is not served.
+	// Spec has a listener "Gateway/namespace/name/listener", or "ListenerSet/...", for each listener that can be
+	// served. If that has several addresses, the names end in "@address". It has a route "Kind/namespace/name/rule" for
+	// each rule, where rule is the name or else "[index]", and "Ingress/namespace/name/[rule][path]" for each path. A
+	// rule has further routes, whose names end in "@listener", only if its listeners must connect to a backend with
+	// different TLS settings. A path has further routes for a canary's header and cookie, whose names begin with its
+	// own. So does the name of a route that answers 500 for a guarded rule that is not served.
 	Spec gateway.Spec
 
-	// Statuses holds, by key, the status of each route and BackendTLSPolicy, and of the GatewayClasses, Gateways, ListenerSets and
-	// Ingresses of this controller.
+	// Statuses holds, by key, the status of each route and BackendTLSPolicy, and of the GatewayClasses, Gateways,
+	// ListenerSets and Ingresses of this controller.
 	Statuses map[string]Status
 
-	// Warnings name the errors of invalid objects, the fields that are not honoured, and problems for which no status has room.
+	// Warnings name the errors of invalid objects, the fields that are not honoured, and problems for which no status
+	// has room.
 	Warnings []clusterparts.FieldError
 
 	// Notes say where an Ingress that is served as written still behaves otherwise than with ingress-nginx.
 	Notes []clusterparts.FieldError
 }
 
-// Translate turns a snapshot into what a gateway serves, and into the status that the objects have once it does. It depends on
-// nothing but its arguments, and takes time in proportion to their size. It fails only if the options are invalid or ExtendSpec
-// fails; no object can make it fail, nor gateway.NewRoutes afterwards.
+// Translate turns a snapshot into what a gateway serves, and into the status that the objects have once it does. It
+// depends on nothing but its arguments, and takes time in proportion to their size. It fails only if the options are
+// invalid or ExtendSpec fails; no object can make it fail, nor gateway.NewRoutes afterwards.
 func Translate(snapshot Snapshot, options Options) (*Translation, error) {
 	t, err := translateAll(snapshot, options, false)
 	if err != nil {
@@ -65,9 +68,14 @@ func translateAll(snapshot Snapshot, options Options, notesReaders bool) (*trans
 		return nil, err
 	}
 	t := &translator{
-		options: options, now: snapshot.Time.UTC().Truncate(time.Second), listenErrors: snapshot.ListenErrors,
-		result:  &Translation{Statuses: make(map[string]Status, len(snapshot.Objects))},
-		parents: map[objectID]*parent{}, ports: map[portKey]*sharedPort{}, warned: map[clusterparts.FieldError]bool{}, sign: +1,
+		options:      options,
+		now:          snapshot.Time.UTC().Truncate(time.Second),
+		listenErrors: snapshot.ListenErrors,
+		result:       &Translation{Statuses: make(map[string]Status, len(snapshot.Objects))},
+		parents:      map[objectID]*parent{},
+		ports:        map[portKey]*sharedPort{},
+		warned:       map[clusterparts.FieldError]bool{},
+		sign:         +1,
 	}
 	if notesReaders {
 		t.readers = make(map[objectID][]objectID, len(snapshot.Services))
@@ -201,7 +209,8 @@ func appendFieldErrors(list []clusterparts.FieldError, object string, err error)
 	return list
 }
 
-// addRoute passes a route through the application's hook into the Spec. It returns the refusal that makes it answer 500, or nil.
+// addRoute passes a route through the application's hook into the Spec. It returns the refusal that makes it answer
+// 500, or nil.
 func (t *translator) addRoute(source *object, rule string, route gateway.Route, refusals []*refusal) *refusal {
 	routes := &t.result.Spec.Routes
 	*routes = append(*routes, route)
@@ -229,8 +238,8 @@ func (t *translator) addRoute(source *object, rule string, route gateway.Route, 
 
 const failingClosed = "failing closed: "
 
-// failingRoute takes the same requests as route, and answers 500. Leaving the route out would hand them to a less specific one,
-// which may lead to the same backend without the checks.
+// failingRoute takes the same requests as route, and answers 500. Leaving the route out would hand them to a less
+// specific one, which may lead to the same backend without the checks.
 func failingRoute(route gateway.Route, reason string) gateway.Route {
 	return gateway.Route{
 		Name: route.Name, Listeners: route.Listeners, Hosts: route.Hosts, OneLabelWildcards: route.OneLabelWildcards,

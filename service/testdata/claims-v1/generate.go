@@ -36,7 +36,10 @@ func main() {
 	} {
 		p = must(service.NewPool(cfg))
 		must(p.TakePrefix("node-1"))
-		must(0, p.TakeClaim(service.Claim{Owner: "node-2", Prefix: netip.PrefixFrom(cfg.Prefixes[0].Addr(), cfg.PrefixBits)}))
+		must(0, p.TakeClaim(service.Claim{
+			Owner:  "node-2",
+			Prefix: netip.PrefixFrom(cfg.Prefixes[0].Addr(), cfg.PrefixBits),
+		}))
 		writeSnapshot(name, p)
 	}
 

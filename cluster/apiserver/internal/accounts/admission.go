@@ -13,8 +13,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 )
 
-// Admit is mutating admission. A pod that is created through the API shows the volume of its token, as clients and webhooks expect. Any
-// other pod gets that from its node.
+// Admit is mutating admission. A pod that is created through the API shows the volume of its token, as clients and
+// webhooks expect. Any other pod gets that from its node.
 func (a *Accounts) Admit(ctx context.Context, c *kube.Change) error {
 	if c.Old != nil || c.Type.Group != "" {
 		return nil
@@ -27,7 +27,8 @@ func (a *Accounts) Admit(ctx context.Context, c *kube.Change) error {
 }
 
 func (a *Accounts) admitPod(ctx context.Context, c *kube.Change) error {
-	name := cmp.Or(kube.Field[string](c.New, "spec", "serviceAccountName"), kube.Field[string](c.New, "spec", "serviceAccount"), defaultAccount)
+	name := cmp.Or(kube.Field[string](c.New, "spec", "serviceAccountName"),
+		kube.Field[string](c.New, "spec", "serviceAccount"), defaultAccount)
 	kube.SetField(c.New, name, "spec", "serviceAccountName")
 	kube.SetField(c.New, name, "spec", "serviceAccount")
 	if !a.HasTokens {
@@ -35,13 +36,18 @@ func (a *Accounts) admitPod(ctx context.Context, c *kube.Change) error {
 	} else if err := a.Registry.Sync(ctx); err != nil {
 		return err
 	}
-	e, err := a.Registry.Read(ctx, a.Types.Kind("", "ServiceAccount").View, kube.Name{Namespace: c.Name.Namespace, Name: name})
+	e, err := a.Registry.Read(ctx, a.Types.Kind("", "ServiceAccount").View, kube.Name{
+		Namespace: c.Name.Namespace,
+		Name:      name,
+	})
 	if err != nil || e == nil && name == defaultAccount { // then the namespace is missing, which is the better error
 		return err
 	} else if e == nil {
 		return c.Forbid("serviceaccount %q not found", name)
 	}
-	if pod := kube.As[corev1.Pod](c.New); *cmp.Or(pod.Spec.AutomountServiceAccountToken, kube.Typed[corev1.ServiceAccount](e).AutomountServiceAccountToken, new(true)) {
+	pod := kube.As[corev1.Pod](c.New)
+	if *cmp.Or(pod.Spec.AutomountServiceAccountToken, kube.Typed[corev1.ServiceAccount](e).AutomountServiceAccountToken,
+		new(true)) {
 		mountToken(&pod.Spec)
 		c.New = kube.From(pod)
 	}
@@ -57,15 +63,25 @@ func mountToken(spec *corev1.PodSpec) {
 	}
 	for _, containers := range [][]corev1.Container{spec.InitContainers, spec.Containers} {
 		for i, c := range containers {
-			if !slices.ContainsFunc(c.VolumeMounts, func(m corev1.VolumeMount) bool { return path.Clean(m.MountPath) == authn.MountPath }) {
-				isNeeded, containers[i].VolumeMounts = true, append(c.VolumeMounts, corev1.VolumeMount{Name: name, MountPath: authn.MountPath, ReadOnly: true})
+			if !slices.ContainsFunc(c.VolumeMounts, func(m corev1.VolumeMount) bool {
+				return path.Clean(m.MountPath) == authn.MountPath
+			}) {
+				isNeeded = true
+				containers[i].VolumeMounts = append(c.VolumeMounts, corev1.VolumeMount{
+					Name:      name,
+					MountPath: authn.MountPath,
+					ReadOnly:  true,
+				})
 			}
 		}
 	}
 	if !isNeeded || existing >= 0 {
 		return
 	}
-	namespace := corev1.DownwardAPIVolumeFile{Path: "namespace", FieldRef: &corev1.ObjectFieldSelector{APIVersion: "v1", FieldPath: "metadata.namespace"}}
+	namespace := corev1.DownwardAPIVolumeFile{
+		Path:     "namespace",
+		FieldRef: &corev1.ObjectFieldSelector{APIVersion: "v1", FieldPath: "metadata.namespace"},
+	}
 	files := &corev1.ProjectedVolumeSource{DefaultMode: new(int32(0o644)), Sources: []corev1.VolumeProjection{
 		{ServiceAccountToken: &corev1.ServiceAccountTokenProjection{Path: "token", ExpirationSeconds: new(int64(3607))}},
 		{ConfigMap: &corev1.ConfigMapProjection{LocalObjectReference: corev1.LocalObjectReference{Name: rootCA}, Items: []corev1.KeyToPath{{Key: "ca.crt", Path: "ca.crt"}}}},

@@ -1,5 +1,5 @@
-// Package accounts keeps what pods need to reach the API: in each namespace an account and the authority's certificate, and the service
-// default/kubernetes.
+// Package accounts keeps what pods need to reach the API: in each namespace an account and the authority's certificate,
+// and the service default/kubernetes.
 package accounts
 
 import (
@@ -54,21 +54,28 @@ func (a *Accounts) furnishNamespace(ctx context.Context, tx *raftstore.Tx, name 
 		return err
 	}
 	return cmp.Or(
-		registry.EnsureTx(tx, a.Types.Kind("", "ServiceAccount"), kube.Name{Namespace: name, Name: defaultAccount}, func(*corev1.ServiceAccount) bool { return false }),
-		registry.EnsureTx(tx, a.Types.Kind("", "ConfigMap"), kube.Name{Namespace: name, Name: rootCA}, func(m *corev1.ConfigMap) bool {
-			had := m.Data
-			m.Data, m.BinaryData = map[string]string{corev1.ServiceAccountRootCAKey: string(authority.PEM)}, nil
-			return !maps.Equal(had, m.Data)
-		}))
+		registry.EnsureTx(tx, a.Types.Kind("", "ServiceAccount"), kube.Name{Namespace: name, Name: defaultAccount},
+			func(*corev1.ServiceAccount) bool { return false }),
+		registry.EnsureTx(tx, a.Types.Kind("", "ConfigMap"), kube.Name{Namespace: name, Name: rootCA},
+			func(m *corev1.ConfigMap) bool {
+				had := m.Data
+				m.Data, m.BinaryData = map[string]string{corev1.ServiceAccountRootCAKey: string(authority.PEM)}, nil
+				return !maps.Equal(had, m.Data)
+			}))
 }
 
-// KeepFurnished is the controller that puts back what is deleted or changed. It goes by keys, and so decodes no other ConfigMap.
+// KeepFurnished is the controller that puts back what is deleted or changed. It goes by keys, and so decodes no other
+// ConfigMap.
 func (a *Accounts) KeepFurnished(ctx context.Context) error {
 	return followKeys(ctx, a.Keys.Store, pki.StoreKey, func(key string) error {
 		if key == pki.StoreKey {
 			return a.mendNamespaces(ctx)
 		}
-		for _, around := range [][2]string{{schema.Namespaces, ""}, {authn.Accounts, "/" + defaultAccount}, {schema.ConfigMaps, "/" + rootCA}} {
+		for _, around := range [][2]string{
+			{schema.Namespaces, ""},
+			{authn.Accounts, "/" + defaultAccount},
+			{schema.ConfigMaps, "/" + rootCA},
+		} {
 			if rest, isBelow := strings.CutPrefix(key, around[0]); isBelow && strings.HasSuffix(rest, around[1]) {
 				return a.mendNamespace(ctx, strings.TrimSuffix(rest, around[1]))
 			}
@@ -101,12 +108,14 @@ func (a *Accounts) mendNamespaces(ctx context.Context) error {
 
 func (a *Accounts) mendNamespace(ctx context.Context, name string) error {
 	_, err := a.Keys.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		if e, err := a.Types.Kind("", "Namespace").View.Read(kube.TxReader{Tx: tx}, kube.Name{Name: name}); e == nil || e.Meta.DeletionTimestamp != nil {
+		e, err := a.Types.Kind("", "Namespace").View.Read(kube.TxReader{Tx: tx}, kube.Name{Name: name})
+		if e == nil || e.Meta.DeletionTimestamp != nil {
 			return err
 		}
 		return a.furnishNamespace(ctx, tx, name)
 	})
-	if err != nil && kube.StatusOf(err).Code < http.StatusInternalServerError && !errors.Is(err, raftstore.ErrConflict) {
+	if err != nil && kube.StatusOf(err).Code < http.StatusInternalServerError &&
+		!errors.Is(err, raftstore.ErrConflict) {
 		// Somebody has made the ConfigMap immutable, say. That must not hold up the other namespaces.
 		a.Logger.Warn("a namespace does not get its default account and "+rootCA, "namespace", name, "error", err)
 		return nil

@@ -24,7 +24,8 @@ const serversPrefix = kube.Prefix + "servers/"
 
 var service = kube.Name{Namespace: metav1.NamespaceDefault, Name: "kubernetes"}
 
-// Announce makes an address an endpoint of the service, until ctx ends or the server has been without a majority for ttl.
+// Announce makes an address an endpoint of the service, until ctx ends or the server has been without a majority for
+// ttl.
 func (a *Accounts) Announce(ctx context.Context, addr netip.AddrPort, ttl time.Duration) error {
 	lease, err := a.Keys.Store.Grant(ctx, ttl)
 	if err != nil {
@@ -74,10 +75,15 @@ func (a *Accounts) PutServiceTx(tx *raftstore.Tx) error {
 	}
 	isAnothers := false
 	err := registry.EnsureTx(tx, a.Types.Kind("", "Service"), service, func(s *corev1.Service) bool {
-		isAnothers, s.Labels = len(s.Spec.Selector) > 0, map[string]string{"component": "apiserver", "provider": "kubernetes"}
+		isAnothers = len(s.Spec.Selector) > 0
+		s.Labels = map[string]string{"component": "apiserver", "provider": "kubernetes"}
 		s.Spec = corev1.ServiceSpec{
-			Type: corev1.ServiceTypeClusterIP, SessionAffinity: corev1.ServiceAffinityNone, InternalTrafficPolicy: new(corev1.ServiceInternalTrafficPolicyCluster),
-			Ports: []corev1.ServicePort{{Name: "https", Protocol: corev1.ProtocolTCP, Port: a.Port, TargetPort: intstr.FromString("https")}},
+			Type:                  corev1.ServiceTypeClusterIP,
+			SessionAffinity:       corev1.ServiceAffinityNone,
+			InternalTrafficPolicy: new(corev1.ServiceInternalTrafficPolicyCluster),
+			Ports: []corev1.ServicePort{
+				{Name: "https", Protocol: corev1.ProtocolTCP, Port: a.Port, TargetPort: intstr.FromString("https")},
+			},
 		}
 		return false
 	})

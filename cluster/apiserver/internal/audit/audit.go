@@ -80,7 +80,8 @@ func NameObject(ctx context.Context, c *kube.Change) error {
 	return nil
 }
 
-// Serve records a request that a user makes as q.User. It has no message of an error, which may quote the body. nil only calls next.
+// Serve records a request that a user makes as q.User. It has no message of an error, which may quote the body. nil
+// only calls next.
 func (l *Log) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, by kube.User, next kube.Handler) error {
 	if l == nil {
 		return next(w, r, q)
@@ -88,9 +89,18 @@ func (l *Log) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, by 
 	clip := func(text string) string { return text[:min(len(text), 512)] }
 	from, _, _ := net.SplitHostPort(r.RemoteAddr)
 	e := &event{
-		TypeMeta: metav1.TypeMeta{APIVersion: "audit.k8s.io/v1", Kind: "Event"}, Level: "Metadata", ID: kube.UID(rand.Text(), 0, ""),
-		URI: r.URL.RequestURI(), Verb: clip(q.Verb), User: user(by), SourceIPs: []string{from}, UserAgent: clip(r.UserAgent()), Received: metav1.NowMicro(),
-		Object: object{clip(q.Resource), clip(q.Namespace), clip(q.Name), clip(q.Group), clip(q.Version), clip(q.Subresource)},
+		TypeMeta:  metav1.TypeMeta{APIVersion: "audit.k8s.io/v1", Kind: "Event"},
+		Level:     "Metadata",
+		ID:        kube.UID(rand.Text(), 0, ""),
+		URI:       r.URL.RequestURI(),
+		Verb:      clip(q.Verb),
+		User:      user(by),
+		SourceIPs: []string{from},
+		UserAgent: clip(r.UserAgent()),
+		Received:  metav1.NowMicro(),
+		Object: object{
+			clip(q.Resource), clip(q.Namespace), clip(q.Name), clip(q.Group), clip(q.Version), clip(q.Subresource),
+		},
 	}
 	if by.Name == "" { // a user's is whole, since it has the command of an exec
 		e.URI = clip(e.URI)
@@ -102,7 +112,9 @@ func (l *Log) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, by 
 		l.writeEvent(e, "RequestReceived")
 	}
 	answer := &recorder{ResponseWriter: w}
-	err := retry.CatchPanic(func() error { return next(answer, r.WithContext(context.WithValue(r.Context(), contextKey{}, e)), q) })
+	err := retry.CatchPanic(func() error {
+		return next(answer, r.WithContext(context.WithValue(r.Context(), contextKey{}, e)), q)
+	})
 	e.Status = (&metav1.Status{Code: cmp.Or(answer.code.Load(), http.StatusOK)})
 	if err != nil {
 		status := kube.StatusOf(err)

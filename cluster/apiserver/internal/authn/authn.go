@@ -1,4 +1,5 @@
-// Package authn issues and verifies certificates and tokens. It reads rows and not their views, so a server without the API can use it.
+// Package authn issues and verifies certificates and tokens. It reads rows and not their views, so a server without the
+// API can use it.
 package authn
 
 import (
@@ -27,8 +28,8 @@ const (
 	ExtraPrefix   = "authentication.kubernetes.io/"
 )
 
-// RevokedPrefix begins an empty row for each user who has been revoked. A credential carries the revision that this row had when it was
-// issued, so no clock decides.
+// RevokedPrefix begins an empty row for each user who has been revoked. A credential carries the revision that this row
+// had when it was issued, so no clock decides.
 const RevokedPrefix = kube.Prefix + "revoked/"
 
 // MaxName is the most bytes that the name of a user with a credential has.
@@ -76,7 +77,9 @@ func ServiceName(zone *dns.Zone) string {
 }
 
 // verifyOnce spares later requests the signature, and nothing else.
-func (i *Issuer) verifyOnce(ctx context.Context, id digest, verify func(*pki.Authority) (*Credential, error)) (*Credential, error) {
+func (i *Issuer) verifyOnce(
+	ctx context.Context, id digest, verify func(*pki.Authority) (*Credential, error),
+) (*Credential, error) {
 	i.mu.Lock()
 	c := i.verified[id]
 	i.mu.Unlock()
@@ -153,5 +156,8 @@ func WithGroup(u kube.User, group string) kube.User {
 
 // AccountUser returns who a service account is.
 func AccountUser(namespace, name string) kube.User {
-	return kube.User{Name: AccountPrefix + namespace + ":" + name, Groups: []string{"system:serviceaccounts", "system:serviceaccounts:" + namespace}}
+	return kube.User{
+		Name:   AccountPrefix + namespace + ":" + name,
+		Groups: []string{"system:serviceaccounts", "system:serviceaccounts:" + namespace},
+	}
 }

@@ -33,10 +33,17 @@ func (i *Issuer) DescribeCertificate(ctx context.Context, u kube.User) (x509.Cer
 func (i *Issuer) VerifyCertificate(ctx context.Context, cert *x509.Certificate) (*Credential, error) {
 	sum := sha256.Sum256(cert.Raw)
 	return i.verifyOnce(ctx, digest{sum: sum}, func(a *pki.Authority) (*Credential, error) {
-		if _, err := cert.Verify(x509.VerifyOptions{Roots: a.Pool, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}); err != nil {
+		_, err := cert.Verify(x509.VerifyOptions{
+			Roots:     a.Pool,
+			KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+		})
+		if err != nil {
 			return nil, invalid(err.Error())
 		}
-		c := &Credential{User: kube.User{Name: cert.Subject.CommonName, Groups: cert.Subject.Organization}, Ends: cert.NotAfter}
+		c := &Credential{
+			User: kube.User{Name: cert.Subject.CommonName, Groups: cert.Subject.Organization},
+			Ends: cert.NotAfter,
+		}
 		c.User.Extra = map[string][]string{ExtraPrefix + "credential-id": {fmt.Sprintf("X509SHA256=%x", sum)}}
 		c.revocation, _ = strconv.ParseUint(cert.Subject.SerialNumber, 10, 64) // none: from before any
 		for _, attribute := range cert.Subject.Names {

@@ -52,12 +52,22 @@ type binding struct {
 }
 
 func (h Holder) listBindings() []*binding {
-	all := []*binding{{kind: "service account", storeKey: Accounts + h.Namespace + "/" + h.Account.Name, uid: h.Account.UID}}
+	all := []*binding{
+		{kind: "service account", storeKey: Accounts + h.Namespace + "/" + h.Account.Name, uid: h.Account.UID},
+	}
 	switch {
 	case h.Pod.Name != "":
-		return append(all, &binding{kind: "pod", storeKey: schema.Pods + h.Namespace + "/" + h.Pod.Name, uid: h.Pod.UID})
+		return append(all, &binding{
+			kind:     "pod",
+			storeKey: schema.Pods + h.Namespace + "/" + h.Pod.Name,
+			uid:      h.Pod.UID,
+		})
 	case h.Secret.Name != "":
-		return append(all, &binding{kind: "Secret", storeKey: schema.Secrets + h.Namespace + "/" + h.Secret.Name, uid: h.Secret.UID})
+		return append(all, &binding{
+			kind:     "Secret",
+			storeKey: schema.Secrets + h.Namespace + "/" + h.Secret.Name,
+			uid:      h.Secret.UID,
+		})
 	case h.Node.Name != "":
 		return append(all, &binding{kind: "node", storeKey: schema.Nodes + h.Node.Name, uid: h.Node.UID})
 	}

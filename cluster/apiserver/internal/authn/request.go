@@ -59,11 +59,19 @@ func WithoutCredentials(h http.Header) http.Header {
 // Impersonate returns who a user asks to be, and all that the user needs permission for to be that.
 func Impersonate(h http.Header, by kube.User) (as kube.User, needed []*kube.Request, _ error) {
 	need := func(group, resource, subresource, name string) *kube.Request {
-		needed = append(needed, &kube.Request{User: by, Verb: "impersonate", Group: group, Resource: resource, Subresource: subresource, Name: name})
+		needed = append(needed, &kube.Request{
+			User:        by,
+			Verb:        "impersonate",
+			Group:       group,
+			Resource:    resource,
+			Subresource: subresource,
+			Name:        name,
+		})
 		return needed[len(needed)-1]
 	}
 	as.Name = h.Get(impersonatePrefix + "User")
-	if account, isAccount := strings.CutPrefix(as.Name, AccountPrefix); isAccount && strings.Count(account, ":") == 1 && strings.Trim(account, ":") == account {
+	account, isAccount := strings.CutPrefix(as.Name, AccountPrefix)
+	if isAccount && strings.Count(account, ":") == 1 && strings.Trim(account, ":") == account {
 		namespace, name, _ := strings.Cut(account, ":")
 		as, need("", "serviceaccounts", "", name).Namespace = AccountUser(namespace, name), namespace
 	} else if as.Name != "" {

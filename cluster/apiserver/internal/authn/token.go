@@ -31,12 +31,20 @@ type claims struct {
 
 // UserToken returns a token that is only for the API.
 func (i *Issuer) UserToken(ctx context.Context, u kube.User, ends time.Time) (string, error) {
-	return i.signClaims(ctx, claims{Claims: jwt.Claims{Subject: u.Name, Audience: []string{i.URL}}, UID: u.UID, Groups: u.Groups, Extra: u.Extra}, ends)
+	return i.signClaims(ctx, claims{
+		Claims: jwt.Claims{Subject: u.Name, Audience: []string{i.URL}},
+		UID:    u.UID,
+		Groups: u.Groups,
+		Extra:  u.Extra,
+	}, ends)
 }
 
 // AccountToken returns one with the claims that Kubernetes' have.
 func (i *Issuer) AccountToken(ctx context.Context, h Holder, audiences []string, ends time.Time) (string, error) {
-	return i.signClaims(ctx, claims{Claims: jwt.Claims{Subject: AccountUser(h.Namespace, h.Account.Name).Name, Audience: audiences}, Holder: &h}, ends)
+	return i.signClaims(ctx, claims{
+		Claims: jwt.Claims{Subject: AccountUser(h.Namespace, h.Account.Name).Name, Audience: audiences},
+		Holder: &h,
+	}, ends)
 }
 
 func (i *Issuer) signClaims(ctx context.Context, c claims, ends time.Time) (string, error) {
@@ -53,21 +61,23 @@ func (i *Issuer) signClaims(ctx context.Context, c claims, ends time.Time) (stri
 	}
 	now := jwt.NewNumericDate(time.Now())
 	c.Issuer, c.ID, c.IssuedAt, c.NotBefore, c.Expiry = i.URL, rand.Text(), now, now, jwt.NewNumericDate(ends)
-	return jwt.Signed(signer).Claims(c).Claims(map[string]any{"aud": []string(c.Audience)}).Serialize() // a list also of one, as in Kubernetes
+	// A list also of one, as in Kubernetes.
+	return jwt.Signed(signer).Claims(c).Claims(map[string]any{"aud": []string(c.Audience)}).Serialize()
 }
 
 // VerifyToken takes one that is for any of the audiences.
 func (i *Issuer) VerifyToken(ctx context.Context, token string, audiences ...string) (*Credential, error) {
-	found, err := i.verifyOnce(ctx, digest{true, sha256.Sum256([]byte(token))}, func(a *pki.Authority) (*Credential, error) {
-		var c claims
-		parsed, err := jwt.ParseSigned(token, []jose.SignatureAlgorithm{jose.ES256})
-		if err != nil || parsed.Claims(a.TokenKey.Public(), &c) != nil {
-			return nil, invalid("it is no token of this cluster")
-		} else if err := c.ValidateWithLeeway(jwt.Expected{Issuer: i.URL}, pki.Skew); err != nil {
-			return nil, invalid(err.Error())
-		}
-		return c.toCredential(), nil
-	})
+	found, err := i.verifyOnce(ctx, digest{true, sha256.Sum256([]byte(token))},
+		func(a *pki.Authority) (*Credential, error) {
+			var c claims
+			parsed, err := jwt.ParseSigned(token, []jose.SignatureAlgorithm{jose.ES256})
+			if err != nil || parsed.Claims(a.TokenKey.Public(), &c) != nil {
+				return nil, invalid("it is no token of this cluster")
+			} else if err := c.ValidateWithLeeway(jwt.Expected{Issuer: i.URL}, pki.Skew); err != nil {
+				return nil, invalid(err.Error())
+			}
+			return c.toCredential(), nil
+		})
 	if err == nil && !slices.ContainsFunc(audiences, jwt.Audience(found.Audiences).Contains) {
 		err = invalid("it is for another audience")
 	}
@@ -75,7 +85,12 @@ func (i *Issuer) VerifyToken(ctx context.Context, token string, audiences ...str
 }
 
 func (c claims) toCredential() *Credential {
-	found := &Credential{User: kube.User{Name: c.Subject, UID: c.UID, Groups: c.Groups}, Ends: c.Expiry.Time(), Audiences: c.Audience, revocation: c.Revocation}
+	found := &Credential{
+		User:       kube.User{Name: c.Subject, UID: c.UID, Groups: c.Groups},
+		Ends:       c.Expiry.Time(),
+		Audiences:  c.Audience,
+		revocation: c.Revocation,
+	}
 	extra := map[string][]string{}
 	maps.Copy(extra, c.Extra)
 	extra[ExtraPrefix+"credential-id"] = []string{"JTI=" + c.ID}
@@ -84,7 +99,8 @@ func (c claims) toCredential() *Credential {
 		found.User.UID = string(c.Holder.Account.UID)
 		for kind, ref := range map[string]Ref{"pod": c.Holder.Pod, "node": c.Holder.Node} {
 			if ref.Name != "" {
-				extra[ExtraPrefix+kind+"-name"], extra[ExtraPrefix+kind+"-uid"] = []string{ref.Name}, []string{string(ref.UID)}
+				extra[ExtraPrefix+kind+"-name"] = []string{ref.Name}
+				extra[ExtraPrefix+kind+"-uid"] = []string{string(ref.UID)}
 			}
 		}
 	}
@@ -101,8 +117,11 @@ func (i *Issuer) ServeDiscovery(w http.ResponseWriter, r *http.Request, q *kube.
 		return apierrors.NewServiceUnavailable(err.Error())
 	case path == "/.well-known/openid-configuration":
 		kube.WriteJSON(w, http.StatusOK, kube.Encode(map[string]any{
-			"issuer": i.URL, "jwks_uri": i.URL + keysPath, "response_types_supported": []string{"id_token"},
-			"subject_types_supported": []string{"public"}, "id_token_signing_alg_values_supported": []string{a.TokenKey.Algorithm},
+			"issuer":                                i.URL,
+			"jwks_uri":                              i.URL + keysPath,
+			"response_types_supported":              []string{"id_token"},
+			"subject_types_supported":               []string{"public"},
+			"id_token_signing_alg_values_supported": []string{a.TokenKey.Algorithm},
 		}))
 	case path == keysPath:
 		w.Header().Set("Content-Type", "application/jwk-set+json")

@@ -1,9 +1,10 @@
-// Benchapi is our side of the area apiserver of bench: a server with its store on the disk. It runs in a network namespace of its own.
+// Benchapi is our side of the area apiserver of bench: a server with its store on the disk. It runs in a network
+// namespace of its own.
 //
 //	benchapi DIR api|pods|api+pods
 //
-// With "api" it serves on 127.0.0.1:6443, for the token "bench". With "pods" it places and runs pods, which only wait, and each request
-// to 127.0.0.1:6444 rolls out a new template and waits for it.
+// With "api" it serves on 127.0.0.1:6443, for the token "bench". With "pods" it places and runs pods, which only wait,
+// and each request to 127.0.0.1:6444 rolls out a new template and waits for it.
 package main
 
 import (
@@ -23,7 +24,12 @@ import (
 const replicas = 2000
 
 func main() {
-	cfg := cluster.Config{Name: "box", Dir: os.Args[1] + "/node", Listen: "127.0.0.1:7000", PodNetwork: cluster.PodNetwork{Mode: cluster.Loopback, NodeBits: 13}}
+	cfg := cluster.Config{
+		Name:       "box",
+		Dir:        os.Args[1] + "/node",
+		Listen:     "127.0.0.1:7000",
+		PodNetwork: cluster.PodNetwork{Mode: cluster.Loopback, NodeBits: 13},
+	}
 	if strings.Contains(os.Args[2], "pods") {
 		cfg.Run = func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
 		cfg.Probe = func(context.Context, cluster.Running) error { return nil }

@@ -56,7 +56,8 @@ func TestAnyObjectOfAnyKind(t *testing.T) {
 					t.Errorf("%s cannot stay as it is: %v", kind.Kind, errs)
 				}
 			}
-			if len(kind.Fields(o)) != len(kind.Fields(kind.Empty())) || kind.Cells != nil && len(kind.Cells(o)) != len(kind.Columns) {
+			if len(kind.Fields(o)) != len(kind.Fields(kind.Empty())) ||
+				kind.Cells != nil && len(kind.Cells(o)) != len(kind.Columns) {
 				t.Errorf("%s lacks fields or cells", kind.Kind)
 			}
 		}

@@ -42,11 +42,13 @@ func nodeAddress(side string) column {
 }
 
 func eventObject(e *kube.Object) string {
-	return strings.TrimSuffix(strings.ToLower(firstAt(e, "involvedObject.kind"))+"/"+firstAt(e, "involvedObject.name"), "/")
+	return strings.TrimSuffix(strings.ToLower(firstAt(e, "involvedObject.kind"))+"/"+firstAt(e, "involvedObject.name"),
+		"/")
 }
 
 func eventSource(e *kube.Object) string {
-	return strings.TrimSuffix(firstAt(e, "source.component reportingComponent")+", "+firstAt(e, "source.host reportingInstance"), ", ")
+	return strings.TrimSuffix(firstAt(e, "source.component reportingComponent")+", "+
+		firstAt(e, "source.host reportingInstance"), ", ")
 }
 
 func eventCount(e *kube.Object) any {
@@ -59,7 +61,8 @@ func quotaUse(name string, ofLimits bool) column {
 		hard := kube.Field[map[string]any](quota, "status", "hard")
 		for _, what := range slices.Sorted(maps.Keys(hard)) {
 			if strings.HasPrefix(what, "limits.") == ofLimits {
-				uses = append(uses, fmt.Sprintf("%s: %s/%v", what, cmp.Or(kube.Field[string](quota, "status", "used", what), "0"), hard[what]))
+				uses = append(uses, fmt.Sprintf("%s: %s/%v",
+					what, cmp.Or(kube.Field[string](quota, "status", "used", what), "0"), hard[what]))
 			}
 		}
 		return strings.Join(uses, ", ")

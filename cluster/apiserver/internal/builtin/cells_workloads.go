@@ -62,7 +62,8 @@ func podStatus(pod *kube.Object) string {
 
 func initStep(pod *kube.Object) string {
 	for i, c := range itemsAt(pod, initStatuses, "", nil) {
-		if valueAt(c, "state.terminated.exitCode") == int64(0) || c.Object["started"] == true && slices.Contains(sidecarsOf(pod), c.Object["name"]) {
+		if valueAt(c, "state.terminated.exitCode") == int64(0) ||
+			c.Object["started"] == true && slices.Contains(sidecarsOf(pod), c.Object["name"]) {
 			continue
 		} else if reason := whyNotRunning(c); reason != "" && reason != "PodInitializing" {
 			return reason
@@ -104,7 +105,8 @@ func readyReplicas(o *kube.Object) string {
 
 func controllerOf(o *kube.Object) string {
 	if owner := metav1.GetControllerOf(o); owner != nil {
-		return strings.ToLower(schema.FromAPIVersionAndKind(owner.APIVersion, owner.Kind).GroupKind().String()) + "/" + owner.Name
+		return strings.ToLower(schema.FromAPIVersionAndKind(owner.APIVersion, owner.Kind).GroupKind().String()) + "/" +
+			owner.Name
 	}
 	return none
 }
@@ -113,7 +115,8 @@ func jobStatus(job *kube.Object) string {
 	if job.GetDeletionTimestamp() != nil {
 		return append(trueConditions(job, "Complete", "Failed"), "Terminating")[0]
 	}
-	return append(trueConditions(job, "Complete", "Failed", "Suspended", "FailureTarget", "SuccessCriteriaMet"), "Running")[0]
+	return append(trueConditions(job, "Complete", "Failed", "Suspended", "FailureTarget", "SuccessCriteriaMet"),
+		"Running")[0]
 }
 
 func jobCompletions(job *kube.Object) string {
@@ -154,7 +157,8 @@ func scalingTargets(o *kube.Object) string {
 				current = value + unit
 			}
 		}
-		targets = append(targets, strings.Join(append(textsAt(source, "name"), current+"/"+firstAt(source, "target."+member)+unit), ": "))
+		targets = append(targets,
+			strings.Join(append(textsAt(source, "name"), current+"/"+firstAt(source, "target."+member)+unit), ": "))
 	}
 	return strings.Join(targets, ", ")
 }

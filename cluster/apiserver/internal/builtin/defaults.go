@@ -12,8 +12,8 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 )
 
-// SetDefaults fills in what Kubernetes does of the fields that are left out. o may be of any kind. It does not depend on the time, so
-// views can call it.
+// SetDefaults fills in what Kubernetes does of the fields that are left out. o may be of any kind. It does not depend
+// on the time, so views can call it.
 func SetDefaults(o runtime.Object) {
 	v := reflect.ValueOf(o)
 	if walk := walkerOf(v.Type()); walk != nil {

@@ -60,7 +60,8 @@ var workloadDefaults = []defaulter{
 	forEach(func(b *autoscalingv2.HorizontalPodAutoscalerBehavior) {
 		all := autoscalingv2.HPAScalingPolicy{Type: "Percent", Value: 100, PeriodSeconds: 15}
 		defaultScaling(allocate(&b.ScaleDown), all)
-		defaultScaling(allocate(&b.ScaleUp), autoscalingv2.HPAScalingPolicy{Type: "Pods", Value: 4, PeriodSeconds: 15}, all)
+		defaultScaling(allocate(&b.ScaleUp), autoscalingv2.HPAScalingPolicy{Type: "Pods", Value: 4, PeriodSeconds: 15},
+			all)
 		ifNil(&b.ScaleUp.StabilizationWindowSeconds, 0)
 	}),
 }

@@ -26,7 +26,8 @@ const referenceMembers = "apiVersion kind namespace name uid resourceVersion fie
 
 // selectableFields is by resource.group.
 var selectableFields = map[string][]selectable{
-	"pods": textFields("", "spec.nodeName spec.restartPolicy spec.schedulerName spec.serviceAccountName status.phase status.podIP status.nominatedNodeName",
+	"pods": textFields("",
+		"spec.nodeName spec.restartPolicy spec.schedulerName spec.serviceAccountName status.phase status.podIP status.nominatedNodeName",
 		selectable{name: "spec.hostNetwork", absent: "false"}),
 	"nodes":      {{name: "spec.unschedulable", absent: "false"}},
 	"namespaces": {{name: "status.phase"}},
@@ -34,7 +35,10 @@ var selectableFields = map[string][]selectable{
 	"services":   textFields("spec.", "clusterIP type"),
 
 	"events": slices.Concat(textFields("involvedObject.", referenceMembers),
-		textFields("", "reason type reportingComponent", selectable{name: "source", paths: []string{"source.component", "reportingComponent"}})),
+		textFields("", "reason type reportingComponent", selectable{
+			name:  "source",
+			paths: []string{"source.component", "reportingComponent"},
+		})),
 	"events.events.k8s.io": slices.Concat(textFields("regarding.", referenceMembers), textFields("", "reason type reportingController")),
 
 	"replicationcontrollers": {{name: "status.replicas", absent: "0"}},

@@ -178,18 +178,24 @@ func (k kind) newType(version schema.GroupVersion) *kube.Type {
 	has := func(trait traits) bool { return k.traits&trait != 0 }
 	t := kube.TypeOf(version, k.zero, SetDefaults)
 	t.View, t.ShortNames, t.Namespaced = storage.Whole(t.GroupResource()), strings.Fields(k.shortNames), has(namespaced)
-	t.HasGeneration, t.ReturnsDeleted, t.CreatesOnPut, t.HasFirstStatus = has(generation), has(returnsDeleted), has(createsOnPut), has(firstStatus)
+	t.HasGeneration = has(generation)
+	t.ReturnsDeleted = has(returnsDeleted)
+	t.CreatesOnPut = has(createsOnPut)
+	t.HasFirstStatus = has(firstStatus)
 	if has(status) {
 		t.Subresources["status"] = kube.Status
 	}
 	if has(scale) {
 		t.Subresources["scale"] = &kube.Subresource{Scale: &kube.Scale{
-			Replicas: []string{"spec", "replicas"}, StatusReplicas: []string{"status", "replicas"}, Selector: []string{"spec", "selector"},
+			Replicas:       []string{"spec", "replicas"},
+			StatusReplicas: []string{"status", "replicas"},
+			Selector:       []string{"spec", "selector"},
 		}}
 	}
 	if has(inAll) {
 		t.Categories = []string{"all"}
-	} else if t.Group == admissionregistrationv1.GroupName || t.Group == apiextensionsv1.GroupName || t.Group == apiregistrationv1.GroupName {
+	} else if t.Group == admissionregistrationv1.GroupName || t.Group == apiextensionsv1.GroupName ||
+		t.Group == apiregistrationv1.GroupName {
 		t.Categories = []string{"api-extensions"}
 	}
 	if has(inert) {

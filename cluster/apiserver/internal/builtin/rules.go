@@ -14,8 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 )
 
-// rule checks a normalized object. old is nil for a creation. Paths have dots, and "*" for each item of a list; several are separated by
-// spaces.
+// rule checks a normalized object. old is nil for a creation. Paths have dots, and "*" for each item of a list; several
+// are separated by spaces.
 type rule func(old, o *kube.Object) field.ErrorList
 
 func allOf(rules ...rule) rule {
@@ -27,7 +27,8 @@ func allOf(rules ...rule) rule {
 	}
 }
 
-// validate lets an update keep the faults that its object has. A row from Go knows nothing of these rules, and can still be scaled.
+// validate lets an update keep the faults that its object has. A row from Go knows nothing of these rules, and can
+// still be scaled.
 func (check rule) validate(_ context.Context, c *kube.Change) field.ErrorList {
 	errs := check(c.Old, c.New)
 	if len(errs) == 0 || c.Old == nil {
@@ -121,7 +122,9 @@ func unless(isGood bool, format string, args ...any) []string {
 }
 
 func atLeast(paths string, least int64) rule {
-	return satisfies(paths, func(n int64) []string { return unless(n >= least, "must be greater than or equal to %d", least) })
+	return satisfies(paths, func(n int64) []string {
+		return unless(n >= least, "must be greater than or equal to %d", least)
+	})
 }
 
 func fromOneTo(paths string, most int64) rule {
@@ -146,7 +149,8 @@ func unique(paths string) rule {
 
 func labelSelector(paths string) rule {
 	return atEach(paths, func(at *field.Path, value any) field.ErrorList {
-		return metavalidation.ValidateLabelSelector(typedValue[metav1.LabelSelector](value), metavalidation.LabelSelectorValidationOptions{}, at)
+		return metavalidation.ValidateLabelSelector(typedValue[metav1.LabelSelector](value),
+			metavalidation.LabelSelectorValidationOptions{}, at)
 	})
 }
 

@@ -20,11 +20,20 @@ import (
 
 // nameRules has the kinds whose names are no DNS subdomains.
 var nameRules = map[string]apivalidation.ValidateNameFunc{
-	"Namespace": apivalidation.NameIsDNSLabel, "Service": apivalidation.NameIsDNSLabel, "StatefulSet": apivalidation.NameIsDNSLabel,
-	"Job":     subdomainUpTo(63), // it becomes a label
-	"CronJob": subdomainUpTo(52), // those of its Jobs have a time after it
-	"Role":    anyName, "RoleBinding": anyName, "ClusterRole": anyName, "ClusterRoleBinding": anyName, "Event": anyName, "APIService": anyName,
-	"CertificateSigningRequest": anyName, "ClusterTrustBundle": anyName, "PodDisruptionBudget": anyName,
+	"Namespace":                 apivalidation.NameIsDNSLabel,
+	"Service":                   apivalidation.NameIsDNSLabel,
+	"StatefulSet":               apivalidation.NameIsDNSLabel,
+	"Job":                       subdomainUpTo(63), // it becomes a label
+	"CronJob":                   subdomainUpTo(52), // those of its Jobs have a time after it
+	"Role":                      anyName,
+	"RoleBinding":               anyName,
+	"ClusterRole":               anyName,
+	"ClusterRoleBinding":        anyName,
+	"Event":                     anyName,
+	"APIService":                anyName,
+	"CertificateSigningRequest": anyName,
+	"ClusterTrustBundle":        anyName,
+	"PodDisruptionBudget":       anyName,
 	"IPAddress": func(name string, _ bool) []string {
 		addr, err := netip.ParseAddr(name)
 		return unless(err == nil && addr.String() == name, "must be an IP address in its canonical form")
@@ -35,7 +44,8 @@ func anyName(string, bool) []string { return nil }
 
 func subdomainUpTo(length int) apivalidation.ValidateNameFunc {
 	return func(name string, isPrefix bool) []string {
-		return append(apivalidation.NameIsDNSSubdomain(name, isPrefix), unless(isPrefix || len(name) <= length, "must be no more than %d characters", length)...)
+		return append(apivalidation.NameIsDNSSubdomain(name, isPrefix),
+			unless(isPrefix || len(name) <= length, "must be no more than %d characters", length)...)
 	}
 }
 
@@ -50,16 +60,21 @@ var kindRules = map[string]rule{
 	"Deployment":            appsRules,
 	"StatefulSet":           allOf(appsRules, immutable("spec.serviceName spec.podManagementPolicy spec.volumeClaimTemplates")),
 	"ControllerRevision":    allOf(required("data"), immutable("data"), atLeast("revision", 0)),
-	"Job": allOf(jobSpec("spec"), immutable("spec.selector spec.completionMode spec.podFailurePolicy spec.successPolicy spec.backoffLimitPerIndex spec.managedBy"),
-		when(is("spec.manualSelector", true), required("spec.selector"), labelSelector("spec.selector"), selectsTemplate),
-		when(is("spec.completionMode", "NonIndexed"), immutable("spec.completions")), when(was("spec.suspend", false), immutable("spec.template"))),
+	"Job": allOf(jobSpec("spec"),
+		immutable("spec.selector spec.completionMode spec.podFailurePolicy spec.successPolicy spec.backoffLimitPerIndex spec.managedBy"),
+		when(is("spec.manualSelector", true), required("spec.selector"), labelSelector("spec.selector"),
+			selectsTemplate),
+		when(is("spec.completionMode", "NonIndexed"), immutable("spec.completions")),
+		when(was("spec.suspend", false), immutable("spec.template"))),
 	"CronJob":                 allOf(required("spec.schedule"), jobSpec("spec.jobTemplate.spec")),
 	"HorizontalPodAutoscaler": allOf(required("spec.scaleTargetRef.kind spec.scaleTargetRef.name"), atLeast("spec.maxReplicas", 1)),
 	"PodDisruptionBudget":     labelSelector("spec.selector"),
 
 	"ConfigMap": dataRules,
-	"Secret": allOf(dataRules, immutable("type"), secretKeys(corev1.SecretTypeTLS, "tls.crt", "tls.key"), secretKeys(corev1.SecretTypeSSHAuth, "ssh-privatekey"),
-		secretKeys(corev1.SecretTypeDockerConfigJson, ".dockerconfigjson"), secretKeys(corev1.SecretTypeDockercfg, ".dockercfg")),
+	"Secret": allOf(dataRules, immutable("type"), secretKeys(corev1.SecretTypeTLS, "tls.crt", "tls.key"),
+		secretKeys(corev1.SecretTypeSSHAuth, "ssh-privatekey"),
+		secretKeys(corev1.SecretTypeDockerConfigJson, ".dockerconfigjson"),
+		secretKeys(corev1.SecretTypeDockercfg, ".dockercfg")),
 	"Lease":         allOf(atLeast("spec.leaseDurationSeconds", 1), atLeast("spec.leaseTransitions", 0)),
 	"LimitRange":    allOf(required("spec.limits.*.type"), unique("spec.limits.*.type"), atEach("spec.limits.*", checkLimitOrder)),
 	"ResourceQuota": allOf(immutable("spec.scopes"), atEach("spec.hard", checkAmounts), oneOf("spec.scopes.* spec.scopeSelector.matchExpressions.*.scopeName", quotaScopes...)),
@@ -76,7 +91,8 @@ var kindRules = map[string]rule{
 	"ServiceCIDR":   allOf(required("spec.cidrs"), satisfies("spec.cidrs.*", checkPrefix)),
 
 	"PersistentVolume": allOf(accessModes, required("spec.capacity"), immutable("spec.volumeMode spec.hostPath spec.local spec.nfs spec.csi.driver spec.csi.volumeHandle")),
-	"PersistentVolumeClaim": allOf(accessModes, required("spec.resources.requests.storage"), immutable("spec.accessModes spec.volumeMode spec.selector spec.dataSource"),
+	"PersistentVolumeClaim": allOf(accessModes, required("spec.resources.requests.storage"),
+		immutable("spec.accessModes spec.volumeMode spec.selector spec.dataSource"),
 		immutableOnceSet("spec.storageClassName"), immutableOnceSet("spec.volumeName")),
 	"StorageClass":          allOf(required("provisioner"), immutable("provisioner parameters reclaimPolicy volumeBindingMode")),
 	"VolumeAttachment":      allOf(required("spec.attacher spec.nodeName spec.source"), immutable("spec")),
@@ -91,7 +107,9 @@ var kindRules = map[string]rule{
 	"ClusterRoleBinding": binding("ClusterRole"),
 
 	"ClusterTrustBundle": allOf(required("spec.trustBundle"), immutable("spec.signerName"), checkBundleName),
-	"PodCertificateRequest": allOf(required("spec.signerName spec.podName spec.podUID spec.nodeName spec.serviceAccountName"), immutable("spec"),
+	"PodCertificateRequest": allOf(required(
+		"spec.signerName spec.podName spec.podUID spec.nodeName spec.serviceAccountName",
+	), immutable("spec"),
 		satisfies("spec.maxExpirationSeconds", checkCertificateLifetime)),
 
 	"ValidatingAdmissionPolicy":        required("spec.matchConstraints.resourceRules spec.validations.*.expression"),
@@ -115,8 +133,12 @@ var (
 		atLeast("spec.replicas spec.minReadySeconds spec.revisionHistoryLimit", 0))
 	appsRules   = allOf(setRules, labelSelector("spec.selector"), immutable("spec.selector"))
 	dataRules   = allOf(checkData, when(was("immutable", true), immutable("immutable data binaryData")))
-	accessModes = allOf(required("spec.accessModes"), oneOf("spec.accessModes.*", "ReadWriteOnce", "ReadWriteOncePod", "ReadOnlyMany", "ReadWriteMany"))
-	quotaScopes = []string{"Terminating", "NotTerminating", "BestEffort", "NotBestEffort", "PriorityClass", "CrossNamespacePodAffinity", "VolumeAttributesClass"}
+	accessModes = allOf(required("spec.accessModes"),
+		oneOf("spec.accessModes.*", "ReadWriteOnce", "ReadWriteOncePod", "ReadOnlyMany", "ReadWriteMany"))
+	quotaScopes = []string{
+		"Terminating", "NotTerminating", "BestEffort", "NotBestEffort", "PriorityClass", "CrossNamespacePodAffinity",
+		"VolumeAttributesClass",
+	}
 )
 
 const endpointAddresses = "subsets.*.addresses.*.ip subsets.*.notReadyAddresses.*.ip"
@@ -126,17 +148,20 @@ func podTemplate(path string, restartPolicies ...string) rule {
 	spec := path + ".spec."
 	containers, volumes := spec+"containers.*.name "+spec+"initContainers.*.name ", spec+"volumes.*.name"
 	return allOf(
-		required(spec+"containers"), required(containers+volumes), satisfies(containers+volumes, validation.IsDNS1123Label), unique(containers), unique(volumes),
+		required(spec+"containers"), required(containers+volumes),
+		satisfies(containers+volumes, validation.IsDNS1123Label), unique(containers), unique(volumes),
 		oneOf(spec+"restartPolicy", restartPolicies...),
 		atEach(path+".metadata", func(at *field.Path, value any) field.ErrorList {
 			meta := typedValue[metav1.ObjectMeta](value)
-			return append(metavalidation.ValidateLabels(meta.Labels, at.Child("labels")), apivalidation.ValidateAnnotations(meta.Annotations, at.Child("annotations"))...)
+			return append(metavalidation.ValidateLabels(meta.Labels, at.Child("labels")),
+				apivalidation.ValidateAnnotations(meta.Annotations, at.Child("annotations"))...)
 		}),
 	)
 }
 
 func jobSpec(path string) rule {
-	return allOf(podTemplate(path+".template", "OnFailure", "Never"), atLeast(path+".parallelism "+path+".completions "+path+".backoffLimit", 0))
+	return allOf(podTemplate(path+".template", "OnFailure", "Never"),
+		atLeast(path+".parallelism "+path+".completions "+path+".backoffLimit", 0))
 }
 
 func selectsTemplate(_, o *kube.Object) field.ErrorList {
@@ -147,7 +172,10 @@ func selectsTemplate(_, o *kube.Object) field.ErrorList {
 	selector, err := metav1.LabelSelectorAsSelector(typedValue[metav1.LabelSelector](written))
 	has := typedValue[metav1.ObjectMeta](valueAt(o, "spec.template.metadata")).Labels
 	if err == nil && !selector.Matches(labels.Set(has)) {
-		return field.ErrorList{field.Invalid(field.NewPath("spec.template.metadata.labels"), has, "`selector` does not match template `labels`")}
+		return field.ErrorList{
+			field.Invalid(field.NewPath("spec.template.metadata.labels"), has,
+				"`selector` does not match template `labels`"),
+		}
 	}
 	return nil
 }
@@ -200,7 +228,8 @@ func checkLimitOrder(at *field.Path, value any) (errs field.ErrorList) {
 	for _, amounts := range []corev1.ResourceList{l.Min, l.DefaultRequest, l.Default, l.Max} {
 		for name, amount := range amounts {
 			if amount.Cmp(below[name]) < 0 {
-				errs = append(errs, field.Invalid(at, string(name), "must have 0 <= min <= defaultRequest <= default <= max"))
+				errs = append(errs, field.Invalid(at, string(name),
+					"must have 0 <= min <= defaultRequest <= default <= max"))
 			}
 			below[name] = amount
 		}
@@ -209,7 +238,8 @@ func checkLimitOrder(at *field.Path, value any) (errs field.ErrorList) {
 }
 
 func ports(path string) rule {
-	return allOf(fromOneTo(path+".port", 65535), oneOf(path+".protocol", "TCP", "UDP", "SCTP"), satisfies(path+".name", validation.IsDNS1123Label))
+	return allOf(fromOneTo(path+".port", 65535), oneOf(path+".protocol", "TCP", "UDP", "SCTP"),
+		satisfies(path+".name", validation.IsDNS1123Label))
 }
 
 // keepsAddress is false for an update that leaves it to the cluster.
@@ -228,14 +258,18 @@ func checkPrefix(text string) []string {
 }
 
 func binding(roleKinds ...string) rule {
-	return allOf(required("roleRef.name subjects.*.name"), oneOf("roleRef.apiGroup", rbacv1.GroupName), oneOf("roleRef.kind", roleKinds...),
+	return allOf(required("roleRef.name subjects.*.name"), oneOf("roleRef.apiGroup", rbacv1.GroupName),
+		oneOf("roleRef.kind", roleKinds...),
 		oneOf("subjects.*.kind", "ServiceAccount", "User", "Group"), immutable("roleRef"))
 }
 
 func checkBundleName(_, o *kube.Object) field.ErrorList {
 	name, signer := o.GetName(), kube.Field[string](o, "spec", "signerName")
 	if name[:max(strings.LastIndexByte(name, ':'), 0)] != strings.ReplaceAll(signer, "/", ":") {
-		return field.ErrorList{field.Invalid(field.NewPath("metadata.name"), name, `must be SIGNER:NAME with ":" for the signer's "/", or without a signer have no ":"`)}
+		return field.ErrorList{
+			field.Invalid(field.NewPath("metadata.name"), name,
+				`must be SIGNER:NAME with ":" for the signer's "/", or without a signer have no ":"`),
+		}
 	}
 	return nil
 }

@@ -15,7 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 )
 
-// ShareViews makes the second versions of events and autoscalers show the objects of the first, once those have their views.
+// ShareViews makes the second versions of events and autoscalers show the objects of the first, once those have their
+// views.
 func ShareViews(catalog kube.Catalog) {
 	share := func(first, second *kube.Type, from, to converter) {
 		second.View, second.FromView, second.ToView = first.View, convertAll(second, from), convertAll(first, to)
@@ -25,9 +26,11 @@ func ShareViews(catalog kube.Catalog) {
 			return first.Cells(o)
 		}
 	}
-	share(catalog.Kind("", "Event"), catalog.Kind(eventsv1.GroupName, "Event"), renameEventMembers(0, 1), renameEventMembers(1, 0))
+	share(catalog.Kind("", "Event"), catalog.Kind(eventsv1.GroupName, "Event"), renameEventMembers(0, 1),
+		renameEventMembers(1, 0))
 	const autoscalers = "horizontalpodautoscalers"
-	share(catalog.Find("autoscaling", "v2", autoscalers), catalog.Find("autoscaling", "v1", autoscalers), autoscalerToV1, autoscalerToV2)
+	share(catalog.Find("autoscaling", "v2", autoscalers), catalog.Find("autoscaling", "v1", autoscalers),
+		autoscalerToV1, autoscalerToV2)
 }
 
 // converter adds the fields of another version. Normalizing then drops those of its own.
@@ -42,7 +45,8 @@ func convertAll(to *kube.Type, convert converter) func(context.Context, []*kube.
 				_, err = to.Normalize(o)
 			}
 			if err != nil {
-				return nil, apierrors.NewBadRequest(fmt.Sprintf("converting %s to %s: %.500v", o.GetName(), to.GroupVersion(), err))
+				return nil, apierrors.NewBadRequest(fmt.Sprintf("converting %s to %s: %.500v",
+					o.GetName(), to.GroupVersion(), err))
 			}
 		}
 		return objects, nil
@@ -51,8 +55,13 @@ func convertAll(to *kube.Type, convert converter) func(context.Context, []*kube.
 
 // eventMembers has the names in the core group and in events.k8s.io.
 var eventMembers = [][2]string{
-	{"involvedObject", "regarding"}, {"message", "note"}, {"reportingComponent", "reportingController"}, {"source", "deprecatedSource"},
-	{"firstTimestamp", "deprecatedFirstTimestamp"}, {"lastTimestamp", "deprecatedLastTimestamp"}, {"count", "deprecatedCount"},
+	{"involvedObject", "regarding"},
+	{"message", "note"},
+	{"reportingComponent", "reportingController"},
+	{"source", "deprecatedSource"},
+	{"firstTimestamp", "deprecatedFirstTimestamp"},
+	{"lastTimestamp", "deprecatedLastTimestamp"},
+	{"count", "deprecatedCount"},
 }
 
 func renameEventMembers(from, to int) converter {
@@ -74,7 +83,10 @@ const beyondV1Annotation = "clusterparts.github.io/autoscaling-v2"
 
 func cpuTarget(percent int32) autoscalingv2.MetricSpec {
 	target := autoscalingv2.MetricTarget{Type: "Utilization", AverageUtilization: &percent}
-	return autoscalingv2.MetricSpec{Type: "Resource", Resource: &autoscalingv2.ResourceMetricSource{Name: "cpu", Target: target}}
+	return autoscalingv2.MetricSpec{
+		Type:     "Resource",
+		Resource: &autoscalingv2.ResourceMetricSource{Name: "cpu", Target: target},
+	}
 }
 
 func isCPUTarget(m autoscalingv2.MetricSpec) bool {
@@ -85,10 +97,12 @@ func autoscalerToV1(o *kube.Object) error {
 	a := kube.As[autoscalingv2.HorizontalPodAutoscaler](o)
 	i := slices.IndexFunc(a.Spec.Metrics, isCPUTarget)
 	if i >= 0 {
-		kube.SetField(o, int64(*a.Spec.Metrics[i].Resource.Target.AverageUtilization), "spec", "targetCPUUtilizationPercentage")
+		kube.SetField(o, int64(*a.Spec.Metrics[i].Resource.Target.AverageUtilization), "spec",
+			"targetCPUUtilizationPercentage")
 	}
 	if i < 0 || len(a.Spec.Metrics) > 1 || a.Spec.Behavior != nil {
-		kube.SetField(o, string(kube.Encode(beyondV1{a.Spec.Metrics, a.Spec.Behavior})), "metadata", "annotations", beyondV1Annotation)
+		kube.SetField(o, string(kube.Encode(beyondV1{a.Spec.Metrics, a.Spec.Behavior})), "metadata",
+			"annotations", beyondV1Annotation)
 	}
 	for _, m := range a.Status.CurrentMetrics {
 		if r := valueOf(m.Resource); r.Name == "cpu" && r.Current.AverageUtilization != nil {
@@ -112,7 +126,10 @@ func autoscalerToV2(o *kube.Object) error {
 	i := slices.IndexFunc(rest.Metrics, isCPUTarget)
 	a.Spec.Metrics, a.Spec.Behavior = slices.Replace(rest.Metrics, max(i, 0), i+1, cpu...), rest.Behavior
 	if percent := old.Status.CurrentCPUUtilizationPercentage; percent != nil {
-		use := &autoscalingv2.ResourceMetricStatus{Name: "cpu", Current: autoscalingv2.MetricValueStatus{AverageUtilization: percent}}
+		use := &autoscalingv2.ResourceMetricStatus{
+			Name:    "cpu",
+			Current: autoscalingv2.MetricValueStatus{AverageUtilization: percent},
+		}
 		a.Status.CurrentMetrics = []autoscalingv2.MetricStatus{{Type: "Resource", Resource: use}}
 	}
 	*o = *kube.From(a)

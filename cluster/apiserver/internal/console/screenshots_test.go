@@ -44,22 +44,30 @@ func runBusyPod(ctx context.Context, r cluster.Running) error {
 	var served atomic.Int64
 	began := time.Now()
 	r.MeasureWith(func() runner.Usage {
-		return runner.Usage{CPU: time.Since(began)/30 + time.Duration(served.Load())*60*time.Millisecond, Memory: (120 + served.Load()) << 20}
+		return runner.Usage{
+			CPU:    time.Since(began)/30 + time.Duration(served.Load())*60*time.Millisecond,
+			Memory: (120 + served.Load()) << 20,
+		}
 	})
 	server := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, q *http.Request) {
-		fmt.Fprintf(r.Log, "level=INFO msg=served method=%s host=%s path=%s count=%d\n", q.Method, q.Host, q.URL.Path, served.Add(1))
+		fmt.Fprintf(r.Log, "level=INFO msg=served method=%s host=%s path=%s count=%d\n",
+			q.Method, q.Host, q.URL.Path, served.Add(1))
 	})}
 	go server.Serve(listener)
 	<-ctx.Done()
 	return server.Shutdown(context.Background())
 }
 
-// TestScreenshots draws into the directory that CLUSTERPARTS_SCREENSHOTS names. docs has console.png and console-pod.png.
+// TestScreenshots draws into the directory that CLUSTERPARTS_SCREENSHOTS names. docs has console.png and
+// console-pod.png.
 func TestScreenshots(t *testing.T) {
 	b, ctx := browsertest.Start(t), t.Context()
 	c := servertest.Start(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 5, Node: cluster.Config{
-		Cluster: "production", Run: runBusyPod, Failover: time.Minute, Resources: map[string]int64{"cpu": 4000, "memory": 8 << 30},
-		Addons: []cluster.Addon{ingress.Addon(ingress.Config{})},
+		Cluster:   "production",
+		Run:       runBusyPod,
+		Failover:  time.Minute,
+		Resources: map[string]int64{"cpu": 4000, "memory": 8 << 30},
+		Addons:    []cluster.Addon{ingress.Addon(ingress.Config{})},
 	}}})
 	n := c.Node("n1")
 	check := func(_ any, err error) {
@@ -70,15 +78,24 @@ func TestScreenshots(t *testing.T) {
 	}
 	put := func(app, tag string, set workload.Set) {
 		set.Pod = workload.Pod{
-			Image: "shop/" + app + ":" + tag, Labels: clusterparts.Labels{"app": app}, Ports: []clusterparts.PodPort{{Name: "http", Port: 8080}},
+			Image:    "shop/" + app + ":" + tag,
+			Labels:   clusterparts.Labels{"app": app},
+			Ports:    []clusterparts.PodPort{{Name: "http", Port: 8080}},
 			Requests: map[string]int64{"cpu": 250, "memory": 512 << 20},
 		}
 		check(n.Sets.Put(ctx, "shop/"+app, set))
-		check(n.Services.Put(ctx, "shop/"+app, clusterparts.Service{Selector: set.Pod.Labels, Ports: []clusterparts.ServicePort{{Port: 8080}}}))
+		check(n.Services.Put(ctx, "shop/"+app, clusterparts.Service{
+			Selector: set.Pod.Labels,
+			Ports:    []clusterparts.ServicePort{{Port: 8080}},
+		}))
 	}
 	put("web", "1.4", workload.Set{Replicas: 16})
 	put("api", "2.0", workload.Set{Replicas: 12})
-	put("db", "17", workload.Set{Kind: workload.StatefulSet, Replicas: 3, Claims: []workload.Claim{{Name: "data", Size: 20 << 30}}})
+	put("db", "17", workload.Set{
+		Kind:     workload.StatefulSet,
+		Replicas: 3,
+		Claims:   []workload.Claim{{Name: "data", Size: 20 << 30}},
+	})
 	put("mail", "0.9", workload.Set{Replicas: 1})
 	for to, from := range map[string]string{"db": "api", "api": "web"} {
 		c.Try("POST", "/api/v1/namespaces", `{metadata: {name: shop}}`)
@@ -88,11 +105,15 @@ func TestScreenshots(t *testing.T) {
 	check(n.Routes.Put(ctx, "shop/web", workload.Route{Hosts: []string{"shop.example.com"}, Service: "web"}))
 	check(n.Sets.Wait(ctx, "shop/web"))
 	check(n.WaitServing(ctx, "Route", "shop/web"))
-	gateway := &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return n.Config().PodNetwork.Network.DialContext(ctx, "tcp", netip.AddrPortFrom(n.Addr().Addr(), 80).String())
-	}}}
+	gateway := &http.Client{
+		Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return n.Config().PodNetwork.Network.DialContext(ctx,
+				"tcp", netip.AddrPortFrom(n.Addr().Addr(), 80).String())
+		}},
+	}
 	go func() {
-		for began := time.Now(); retry.Sleep(ctx, time.Second/time.Duration(45+30*math.Sin(time.Since(began).Seconds()/7))); {
+		for began := time.Now(); retry.Sleep(ctx,
+			time.Second/time.Duration(45+30*math.Sin(time.Since(began).Seconds()/7))); {
 			if answer, err := gateway.Get(fmt.Sprint("http://shop.example.com/items/", rand.N(900))); err == nil {
 				answer.Body.Close()
 			}

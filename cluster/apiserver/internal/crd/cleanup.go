@@ -21,7 +21,8 @@ func (d *Definitions) CleanUp(ctx context.Context) error {
 		awaited := []*kube.View{d.own.View}
 		entries, err := d.Registry.List(ctx, d.own.View, "")
 		for _, e := range entries {
-			if e.Meta.DeletionTimestamp != nil && slices.Contains(e.Meta.Finalizers, apiextensionsv1.CustomResourceCleanupFinalizer) {
+			if e.Meta.DeletionTimestamp != nil &&
+				slices.Contains(e.Meta.Finalizers, apiextensionsv1.CustomResourceCleanupFinalizer) {
 				awaited = append(awaited, storage.Whole(schema.ParseGroupResource(e.Meta.Name)))
 				err = errors.Join(err, d.finishDeletion(ctx, kube.Typed[definition](e)))
 			}
@@ -60,12 +61,15 @@ func (d *Definitions) deleteObjects(ctx context.Context, def *definition) (isEmp
 	}
 	return len(entries) == 0, registry.ForEach(entries, func(e *kube.Entry) (err error) {
 		if e.Meta.DeletionTimestamp == nil {
-			_, _, err = d.Registry.Delete(ctx, t, kube.NameOf(e.Meta), kube.Options{}, *metav1.NewPreconditionDeleteOptions(string(e.Meta.UID)))
+			_, _, err = d.Registry.Delete(ctx, t, kube.NameOf(e.Meta), kube.Options{},
+				*metav1.NewPreconditionDeleteOptions(string(e.Meta.UID)))
 		}
 		return err
 	})
 }
 
 func withoutCleanup(finalizers []string) []string {
-	return slices.DeleteFunc(finalizers, func(f string) bool { return f == apiextensionsv1.CustomResourceCleanupFinalizer })
+	return slices.DeleteFunc(finalizers, func(f string) bool {
+		return f == apiextensionsv1.CustomResourceCleanupFinalizer
+	})
 }

@@ -19,7 +19,13 @@ func addColumns(t *kube.Type, columns []apiextensionsv1.CustomResourceColumnDefi
 	t.Columns = []metav1.TableColumnDefinition{{Name: "Name", Type: "string", Format: "name"}}
 	for i, c := range columns {
 		paths[i], _ = parseJSONPath(c.JSONPath) // its author has got a warning
-		t.Columns = append(t.Columns, metav1.TableColumnDefinition{Name: c.Name, Type: c.Type, Format: c.Format, Description: c.Description, Priority: c.Priority})
+		t.Columns = append(t.Columns, metav1.TableColumnDefinition{
+			Name:        c.Name,
+			Type:        c.Type,
+			Format:      c.Format,
+			Description: c.Description,
+			Priority:    c.Priority,
+		})
 	}
 	t.Cells = func(o *kube.Object) []any {
 		cells := []any{o.GetName()}

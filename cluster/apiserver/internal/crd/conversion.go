@@ -28,16 +28,23 @@ func (r *customResource) hasWebhook() bool {
 }
 
 func endpointOf(c *apiextensionsv1.WebhookClientConfig) webhook.Endpoint {
-	return webhook.Endpoint{URL: c.URL, Service: (*admissionregistrationv1.ServiceReference)(c.Service), CABundle: c.CABundle}
+	return webhook.Endpoint{
+		URL:      c.URL,
+		Service:  (*admissionregistrationv1.ServiceReference)(c.Service),
+		CABundle: c.CABundle,
+	}
 }
 
 func (r *customResource) converterTo(apiVersion string) func(context.Context, []*kube.Object) ([]*kube.Object, error) {
 	return func(ctx context.Context, objects []*kube.Object) ([]*kube.Object, error) {
-		others := slices.DeleteFunc(slices.Clone(objects), func(o *kube.Object) bool { return o.GetAPIVersion() == apiVersion })
+		others := slices.DeleteFunc(slices.Clone(objects), func(o *kube.Object) bool {
+			return o.GetAPIVersion() == apiVersion
+		})
 		for rest := others; len(rest) > 0 && r.hasWebhook(); {
 			n, err := r.convertBatch(ctx, rest, apiVersion)
 			if err != nil {
-				return nil, apierrors.NewInternalError(fmt.Errorf("the conversion webhook of %s has failed: %w", r.def.Name, err))
+				return nil, apierrors.NewInternalError(fmt.Errorf("the conversion webhook of %s has failed: %w",
+					r.def.Name, err))
 			}
 			rest = rest[n:]
 		}
@@ -60,14 +67,18 @@ func (r *customResource) convertBatch(ctx context.Context, objects []*kube.Objec
 	}
 	hook := r.def.Spec.Conversion.Webhook
 	spoken := webhook.ReviewVersion(hook.ConversionReviewVersions)
-	sent := apiextensionsv1.ConversionReview{TypeMeta: metav1.TypeMeta{Kind: "ConversionReview", APIVersion: apiextensionsv1.GroupName + "/" + spoken}, Request: request}
+	sent := apiextensionsv1.ConversionReview{
+		TypeMeta: metav1.TypeMeta{Kind: "ConversionReview", APIVersion: apiextensionsv1.GroupName + "/" + spoken},
+		Request:  request,
+	}
 	var got apiextensionsv1.ConversionReview
 	err := r.Client.Post(ctx, endpointOf(hook.ClientConfig), webhook.MaxTimeout, sent, &got)
 	switch answer := got.Response; {
 	case err != nil:
 		return 0, err
 	case answer == nil, spoken == "v1" && (got.TypeMeta != sent.TypeMeta || answer.UID != request.UID):
-		return 0, fmt.Errorf("the answer must be a ConversionReview of %s, with the request's uid in its response", sent.APIVersion)
+		return 0, fmt.Errorf("the answer must be a ConversionReview of %s, with the request's uid in its response",
+			sent.APIVersion)
 	case answer.Result.Status != metav1.StatusSuccess:
 		return 0, fmt.Errorf("%.1000s", cmp.Or(answer.Result.Message, "it gives no reason"))
 	case len(answer.ConvertedObjects) != n:
@@ -89,12 +100,15 @@ func takeConverted(o *kube.Object, data []byte, apiVersion string) error {
 	}
 	if err = cmp.Or(err, kube.CheckDepth(converted.Object)); err != nil {
 		return err
-	} else if converted.GetAPIVersion() != apiVersion || converted.GetKind() != o.GetKind() || kube.NameOf(converted) != kube.NameOf(o) || converted.GetUID() != o.GetUID() {
-		return fmt.Errorf("the result must have the apiVersion %s, and the same kind, namespace, name and uid", apiVersion)
+	} else if converted.GetAPIVersion() != apiVersion || converted.GetKind() != o.GetKind() ||
+		kube.NameOf(converted) != kube.NameOf(o) || converted.GetUID() != o.GetUID() {
+		return fmt.Errorf("the result must have the apiVersion %s, and the same kind, namespace, name and uid",
+			apiVersion)
 	}
 	meta := kube.MetaOf(converted)
 	errs := metavalidation.ValidateLabels(meta.Labels, field.NewPath("metadata", "labels"))
-	errs = append(errs, apivalidation.ValidateAnnotations(meta.Annotations, field.NewPath("metadata", "annotations"))...)
+	errs = append(errs, apivalidation.ValidateAnnotations(meta.Annotations,
+		field.NewPath("metadata", "annotations"))...)
 	if len(errs) > 0 {
 		return errs[0]
 	}

@@ -79,11 +79,17 @@ func (d *Definitions) buildCatalog(ctx context.Context) (kube.Catalog, error) {
 	return catalog, nil
 }
 
-// prepareDefinition establishes it at once: its names are claimed in the same transaction, and each server builds its types on demand.
+// prepareDefinition establishes it at once: its names are claimed in the same transaction, and each server builds its
+// types on demand.
 func prepareDefinition(c *kube.Change) {
 	def := kube.As[definition](c.New)
 	setCondition := func(kind apiextensionsv1.CustomResourceDefinitionConditionType, reason, message string) {
-		apihelpers.SetCRDCondition(def, apiextensionsv1.CustomResourceDefinitionCondition{Type: kind, Status: apiextensionsv1.ConditionTrue, Reason: reason, Message: message})
+		apihelpers.SetCRDCondition(def, apiextensionsv1.CustomResourceDefinitionCondition{
+			Type:    kind,
+			Status:  apiextensionsv1.ConditionTrue,
+			Reason:  reason,
+			Message: message,
+		})
 	}
 	def.Status.AcceptedNames = def.Spec.Names
 	setCondition(apiextensionsv1.NamesAccepted, "NoConflicts", "no other kind has these names")

@@ -10,7 +10,10 @@ import (
 
 func TestFailedAlternativesDoNotEndValidation(t *testing.T) {
 	var s spec.Schema
-	if err := json.Unmarshal([]byte(`{"items":{"anyOf":[{"properties":{"n":{"enum":["a"]}}},{"properties":{"n":{"enum":["b"]}}}]}}`), &s); err != nil {
+	err := json.Unmarshal(
+		[]byte(`{"items":{"anyOf":[{"properties":{"n":{"enum":["a"]}}},{"properties":{"n":{"enum":["b"]}}}]}}`), &s,
+	)
+	if err != nil {
 		t.Fatal(err)
 	}
 	items := slices.Repeat([]any{map[string]any{"n": "b"}}, 2*maxFaults)

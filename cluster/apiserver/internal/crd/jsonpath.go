@@ -10,8 +10,8 @@ import (
 	"sync"
 )
 
-// jsonPath is the part of JSONPath that columns use. Kubernetes' own is in client-go, which the server does not link. Each step returns
-// what it selects of a value.
+// jsonPath is the part of JSONPath that columns use. Kubernetes' own is in client-go, which the server does not link.
+// Each step returns what it selects of a value.
 type jsonPath []func(value any) []any
 
 var pathSteps = sync.OnceValue(func() *regexp.Regexp {
@@ -93,7 +93,8 @@ func selectItems(index int, withRest bool) func(any) []any {
 func selectMatches(path jsonPath, operator, operand string) func(any) []any {
 	return func(value any) (matches []any) {
 		for _, item := range selectAll(value) {
-			if found := path.findFirst(item); found != nil && (operator == "" || (textOf(found) == operand) == (operator == "==")) {
+			found := path.findFirst(item)
+			if found != nil && (operator == "" || (textOf(found) == operand) == (operator == "==")) {
 				matches = append(matches, item)
 			}
 		}

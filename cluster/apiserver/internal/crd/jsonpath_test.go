@@ -7,11 +7,23 @@ import (
 )
 
 func FuzzJSONPath(f *testing.F) {
-	o, _ := kube.Decode([]byte(`{"a": {"b.c/d": 1}, "list": [{"type": "A", "n": 1}, {"type": "B c", "n": 2, "on": true}]}`))
+	o, _ := kube.Decode(
+		[]byte(`{"a": {"b.c/d": 1}, "list": [{"type": "A", "n": 1}, {"type": "B c", "n": 2, "on": true}]}`),
+	)
 	for text, want := range map[string]string{
-		`.a.b\.c/d`: "1", `.a['b\.c/d']`: "1", `.a.*`: "1", `.a`: `{"b.c/d":1}`, `.a.missing.more`: "",
-		`.list[1].n`: "2", `.list[2].n`: "", `.list[-1:].n`: "2", `.list[*].on`: "true",
-		`.list[?(@.type == 'B c')].n`: "2", `.list[?(@.type!="A")].n`: "2", `.list[?(@.n==1)].type`: "A", `.list[?(@.on)].n`: "2",
+		`.a.b\.c/d`:                   "1",
+		`.a['b\.c/d']`:                "1",
+		`.a.*`:                        "1",
+		`.a`:                          `{"b.c/d":1}`,
+		`.a.missing.more`:             "",
+		`.list[1].n`:                  "2",
+		`.list[2].n`:                  "",
+		`.list[-1:].n`:                "2",
+		`.list[*].on`:                 "true",
+		`.list[?(@.type == 'B c')].n`: "2",
+		`.list[?(@.type!="A")].n`:     "2",
+		`.list[?(@.n==1)].type`:       "A",
+		`.list[?(@.on)].n`:            "2",
 	} {
 		f.Add(text)
 		if path, err := parseJSONPath(text); err != nil || textOf(path.findFirst(o.Object)) != want {

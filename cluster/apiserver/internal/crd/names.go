@@ -13,8 +13,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// namePrefix is followed by a key of nameKeys, and the value is the definition that has the name. So a transaction finds a clash without
-// reading the other definitions, which are large.
+// namePrefix is followed by a key of nameKeys, and the value is the definition that has the name. So a transaction
+// finds a clash without reading the other definitions, which are large.
 const namePrefix = kube.Prefix + "names/"
 
 // gatewayGroup has kinds that are built in here, and whose definitions many charts bring along.
@@ -32,7 +32,8 @@ func nameKeys(group string, n names) []string {
 }
 
 func nameKeysOf(def *kube.Object) []string {
-	return nameKeys(kube.Field[string](def, "spec", "group"), *kube.As[names](&kube.Object{Object: kube.Field[map[string]any](def, "spec", "names")}))
+	return nameKeys(kube.Field[string](def, "spec", "group"),
+		*kube.As[names](&kube.Object{Object: kube.Field[map[string]any](def, "spec", "names")}))
 }
 
 func claimNames(tx *raftstore.Tx, c *kube.Change) error {
@@ -46,7 +47,10 @@ func claimNames(tx *raftstore.Tx, c *kube.Change) error {
 	}
 	for _, key := range nameKeysOf(c.New) {
 		if kv, found := (kube.TxReader{Tx: tx}).Get(namePrefix + key); found && string(kv.Value) != c.Name.Name {
-			return &clusterparts.FieldError{Path: "spec.names", Reason: fmt.Sprintf("%q is a name of %s", key[strings.LastIndex(key, "/")+1:], kv.Value)}
+			return &clusterparts.FieldError{
+				Path:   "spec.names",
+				Reason: fmt.Sprintf("%q is a name of %s", key[strings.LastIndex(key, "/")+1:], kv.Value),
+			}
 		}
 		tx.Put(namePrefix+key, []byte(c.Name.Name))
 	}
@@ -61,7 +65,9 @@ func (d *Definitions) findRival(def *definition) *kube.Type {
 func rivalAmong(catalog kube.Catalog, group string, n names) *kube.Type {
 	wanted := nameKeys(group, n)
 	for _, t := range catalog {
-		if t.Group == group && slices.ContainsFunc(nameKeys(group, namesOf(t)), func(key string) bool { return slices.Contains(wanted, key) }) {
+		if t.Group == group && slices.ContainsFunc(nameKeys(group, namesOf(t)), func(key string) bool {
+			return slices.Contains(wanted, key)
+		}) {
 			return t
 		}
 	}

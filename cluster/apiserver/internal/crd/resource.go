@@ -32,15 +32,23 @@ type customResource struct {
 	whole   *kube.View
 	stored  string                                   // the apiVersion that is written
 	schemas map[string]func() (*objectSchema, error) // by apiVersion
-	openAt  atomic.Uint64                            // a revision of the definition that has this spec, and takes new objects
+	// A revision of the definition that has this spec, and takes new objects.
+	openAt atomic.Uint64
 }
 
 func namedType(def *definition, version string) *kube.Type {
 	n := def.Spec.Names
 	return &kube.Type{
 		GroupVersionKind: schema.GroupVersionKind{Group: def.Spec.Group, Version: version, Kind: n.Kind},
-		Plural:           n.Plural, Singular: n.Singular, ListKind: n.ListKind, ShortNames: n.ShortNames, Categories: n.Categories,
-		Namespaced: def.Spec.Scope == apiextensionsv1.NamespaceScoped, HasGeneration: true, NeedsVersion: true, Subresources: map[string]*kube.Subresource{},
+		Plural:           n.Plural,
+		Singular:         n.Singular,
+		ListKind:         n.ListKind,
+		ShortNames:       n.ShortNames,
+		Categories:       n.Categories,
+		Namespaced:       def.Spec.Scope == apiextensionsv1.NamespaceScoped,
+		HasGeneration:    true,
+		NeedsVersion:     true,
+		Subresources:     map[string]*kube.Subresource{},
 	}
 }
 
@@ -60,12 +68,16 @@ func (d *Definitions) newTypes(def *definition) (served kube.Catalog) {
 		Names: r.whole.Names, Read: r.readObject, Write: r.writeObject,
 	}
 	for _, v := range def.Spec.Versions {
-		r.schemas[def.Spec.Group+"/"+v.Name] = sync.OnceValues(func() (*objectSchema, error) { return compileSchema(v.Schema, d.Rules) })
+		r.schemas[def.Spec.Group+"/"+v.Name] = sync.OnceValues(func() (*objectSchema, error) {
+			return compileSchema(v.Schema, d.Rules)
+		})
 		if v.Served && v.Schema != nil {
 			served = append(served, r.newType(v, view))
 		}
 	}
-	slices.SortFunc(served, func(a, b *kube.Type) int { return kubeversion.CompareKubeAwareVersionStrings(b.Version, a.Version) })
+	slices.SortFunc(served, func(a, b *kube.Type) int {
+		return kubeversion.CompareKubeAwareVersionStrings(b.Version, a.Version)
+	})
 	return served
 }
 
@@ -106,7 +118,9 @@ func addSubresources(t *kube.Type, wanted *apiextensionsv1.CustomResourceSubreso
 	}
 	if s := wanted.Scale; s != nil {
 		t.Subresources["scale"] = &kube.Subresource{Scale: &kube.Scale{
-			Replicas: splitPath(s.SpecReplicasPath), StatusReplicas: splitPath(s.StatusReplicasPath), Selector: splitPath(*cmp.Or(s.LabelSelectorPath, new(""))),
+			Replicas:       splitPath(s.SpecReplicasPath),
+			StatusReplicas: splitPath(s.StatusReplicasPath),
+			Selector:       splitPath(*cmp.Or(s.LabelSelectorPath, new(""))),
 		}}
 	}
 }
@@ -122,14 +136,16 @@ func validateScale(c *kube.Change) (errs field.ErrorList) {
 	for _, path := range [][]string{sub.Scale.Replicas, sub.Scale.StatusReplicas} {
 		value := kube.Field[any](c.New, path...)
 		if n, isWhole := value.(int64); value != nil && (!isWhole || n < 0 || n > math.MaxInt32) {
-			errs = append(errs, field.Invalid(field.NewPath(strings.Join(path, ".")), value, fmt.Sprint("must be a whole number from 0 to ", math.MaxInt32)))
+			errs = append(errs, field.Invalid(field.NewPath(strings.Join(path, ".")), value,
+				fmt.Sprint("must be a whole number from 0 to ", math.MaxInt32)))
 		}
 	}
 	return errs
 }
 
-// readObject prunes and defaults by the present schema. It is in the view, so that lists and watches do that once for all clients. With a
-// webhook, the object has the version in which it was stored, and otherwise the one in which it would be.
+// readObject prunes and defaults by the present schema. It is in the view, so that lists and watches do that once for
+// all clients. With a webhook, the object has the version in which it was stored, and otherwise the one in which it
+// would be.
 func (r *customResource) readObject(from kube.Reader, name kube.Name) (*kube.Entry, error) {
 	e, err := r.whole.Read(from, name)
 	if e == nil {
@@ -172,7 +188,8 @@ func (r *customResource) writeObject(tx *raftstore.Tx, c *kube.Change) error {
 	return r.whole.Write(tx, c)
 }
 
-// checkDefinition runs in the transaction, so that no object outlives its definition, or loses fields to an earlier schema.
+// checkDefinition runs in the transaction, so that no object outlives its definition, or loses fields to an earlier
+// schema.
 func (r *customResource) checkDefinition(tx kube.Reader, c *kube.Change) error {
 	if kv, found := tx.Get(r.key); found && kv.Mod == r.openAt.Load() {
 		return nil

@@ -21,7 +21,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rules"
 )
 
-// objectSchema is that of one version. Kubernetes' own packages for defaults, metadata and validation would link k8s.io/apiserver.
+// objectSchema is that of one version. Kubernetes' own packages for defaults, metadata and validation would link
+// k8s.io/apiserver.
 type objectSchema struct {
 	root                  *structural.Structural
 	values                func() *spec.Schema
@@ -34,7 +35,8 @@ func compileSchema(written *apiextensionsv1.CustomResourceValidation, engine rul
 		return nil, errors.New("each version needs a schema")
 	}
 	var props apiextensions.JSONSchemaProps
-	if err := apiextensionsv1.Convert_v1_JSONSchemaProps_To_apiextensions_JSONSchemaProps(written.OpenAPIV3Schema, &props, nil); err != nil {
+	if err := apiextensionsv1.Convert_v1_JSONSchemaProps_To_apiextensions_JSONSchemaProps(written.OpenAPIV3Schema,
+		&props, nil); err != nil {
 		return nil, err
 	}
 	root, err := structural.NewStructural(&props)

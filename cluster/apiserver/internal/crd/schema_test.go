@@ -14,14 +14,20 @@ import (
 func FuzzSchema(f *testing.F) {
 	f.Add(`{"type":"integer","default":2,"multipleOf":2,"format":"int32"}`, `null`)
 	f.Add(`{"x-kubernetes-int-or-string":true,"anyOf":[{"type":"integer"},{"type":"string"}],"pattern":"^a"}`, `[]`)
-	f.Add(`{"type":"object","additionalProperties":{"type":"string","format":"date","nullable":true,"enum":["a",null]}}`, `{"a":null,"b":"c"}`)
-	f.Add(`{"type":"object","x-kubernetes-embedded-resource":true,"x-kubernetes-preserve-unknown-fields":true}`, `{"kind":1,"metadata":{"a":1}}`)
+	f.Add(
+		`{"type":"object","additionalProperties":{"type":"string","format":"date","nullable":true,"enum":["a",null]}}`,
+		`{"a":null,"b":"c"}`,
+	)
+	f.Add(`{"type":"object","x-kubernetes-embedded-resource":true,"x-kubernetes-preserve-unknown-fields":true}`,
+		`{"kind":1,"metadata":{"a":1}}`)
 	f.Add(`{"type":"array","x-kubernetes-list-type":"map","x-kubernetes-list-map-keys":["a"],"items":{"type":"object","default":{},
 		"properties":{"a":{"type":"number","default":1}}}}`, `[null,{"a":{}},{"a":1.5,"b":2}]`)
 	f.Fuzz(func(t *testing.T, specSchema, spec string) {
 		var written apiextensionsv1.CustomResourceValidation
 		o, err := kube.Decode([]byte(`{"spec":` + spec + `}`))
-		if err != nil || json.Unmarshal([]byte(`{"openAPIV3Schema":{"type":"object","properties":{"spec":`+specSchema+`}}}`), &written) != nil {
+		if err != nil || json.Unmarshal(
+			[]byte(`{"openAPIV3Schema":{"type":"object","properties":{"spec":`+specSchema+`}}}`), &written,
+		) != nil {
 			return
 		}
 		check := &definitionCheck{def: &definition{}}

@@ -50,28 +50,34 @@ func (d *Definitions) validateDefinition(_ context.Context, c *kube.Change) fiel
 	k := &definitionCheck{def: def, engine: d.Rules, warnings: c.Warnings}
 	for i, stored := range def.Status.StoredVersions {
 		isDefined := slices.ContainsFunc(def.Spec.Versions, func(v version) bool { return v.Name == stored })
-		k.require(isDefined, field.NewPath("status", "storedVersions").Index(i), stored, "must stay in spec.versions while objects may be stored in it")
+		k.require(isDefined, field.NewPath("status", "storedVersions").Index(i), stored,
+			"must stay in spec.versions while objects may be stored in it")
 	}
 	rival := d.findRival(def)
 	if rival != nil {
-		c.Warnings.Addf("%s are built into this server: their definition is stored, and changes nothing", rival.GroupResource())
+		c.Warnings.Addf("%s are built into this server: their definition is stored, and changes nothing",
+			rival.GroupResource())
 	}
 	if c.Old != nil {
 		if reflect.DeepEqual(c.Old.Object["spec"], c.New.Object["spec"]) {
 			return k.errs
 		}
-		k.require(string(def.Spec.Scope) == kube.Field[string](c.Old, "spec", "scope"), path.Child("scope"), def.Spec.Scope, apivalidation.FieldImmutableErrorMsg)
+		k.require(string(def.Spec.Scope) == kube.Field[string](c.Old, "spec", "scope"), path.Child("scope"),
+			def.Spec.Scope, apivalidation.FieldImmutableErrorMsg)
 		kind := def.Spec.Names.Kind
-		k.require(kind == kube.Field[string](c.Old, "spec", "names", "kind"), path.Child("names", "kind"), kind, apivalidation.FieldImmutableErrorMsg)
+		k.require(kind == kube.Field[string](c.Old, "spec", "names", "kind"), path.Child("names", "kind"), kind,
+			apivalidation.FieldImmutableErrorMsg)
 	}
 	k.checkNames(path)
 	if rival != nil {
 		isNative := rival.Group == gatewayGroup && rival.Plural == def.Spec.Names.Plural
-		k.require(isNative, path.Child("names"), unshown, fmt.Sprintf("must differ from those of %s", rival.GroupResource()))
+		k.require(isNative, path.Child("names"), unshown,
+			fmt.Sprintf("must differ from those of %s", rival.GroupResource()))
 		return k.errs
 	}
 	k.requireOneOf(path.Child("scope"), string(def.Spec.Scope), "Cluster", "Namespaced")
-	k.require(!def.Spec.PreserveUnknownFields, path.Child("preserveUnknownFields"), true, "must be false; a schema can have x-kubernetes-preserve-unknown-fields")
+	k.require(!def.Spec.PreserveUnknownFields, path.Child("preserveUnknownFields"), true,
+		"must be false; a schema can have x-kubernetes-preserve-unknown-fields")
 	k.checkConversion(def.Spec.Conversion, path.Child("conversion"))
 	k.checkVersions(path.Child("versions"))
 	return k.errs
@@ -79,7 +85,8 @@ func (d *Definitions) validateDefinition(_ context.Context, c *kube.Change) fiel
 
 func (k *definitionCheck) checkNames(path *field.Path) {
 	group, n := k.def.Spec.Group, k.def.Spec.Names
-	k.require(k.def.Name == n.Plural+"."+group, field.NewPath("metadata", "name"), k.def.Name, "must be spec.names.plural, a dot and spec.group")
+	k.require(k.def.Name == n.Plural+"."+group, field.NewPath("metadata", "name"), k.def.Name,
+		"must be spec.names.plural, a dot and spec.group")
 	k.require(IsGroup(group), path.Child("group"), group, "must be a domain name with a dot")
 	if apihelpers.IsProtectedCommunityGroup(group) {
 		approval, reason := apihelpers.GetAPIApprovalState(k.def.Annotations)
@@ -104,10 +111,12 @@ func (k *definitionCheck) checkConversion(c *apiextensionsv1.CustomResourceConve
 	k.requireOneOf(path.Child("strategy"), string(c.Strategy), "None", "Webhook")
 	hook, path := c.Webhook, path.Child("webhook")
 	hasEndpoint := hook != nil && hook.ClientConfig != nil
-	k.require(hasEndpoint == (c.Strategy == apiextensionsv1.WebhookConverter), path.Child("clientConfig"), unshown, "must be set with the strategy Webhook, and only then")
+	k.require(hasEndpoint == (c.Strategy == apiextensionsv1.WebhookConverter), path.Child("clientConfig"), unshown,
+		"must be set with the strategy Webhook, and only then")
 	if hasEndpoint {
 		k.errs = append(k.errs, webhook.ValidateEndpoint(endpointOf(hook.ClientConfig), path.Child("clientConfig"))...)
-		k.require(webhook.ReviewVersion(hook.ConversionReviewVersions) != "", path.Child("conversionReviewVersions"), hook.ConversionReviewVersions, "must have v1 or v1beta1")
+		k.require(webhook.ReviewVersion(hook.ConversionReviewVersions) != "", path.Child("conversionReviewVersions"),
+			hook.ConversionReviewVersions, "must have v1 or v1beta1")
 	}
 }
 
@@ -121,7 +130,8 @@ func (k *definitionCheck) checkVersions(list *field.Path) {
 		if v.Storage {
 			stored++
 		}
-		k.require(v.Deprecated || v.DeprecationWarning == nil, path.Child("deprecationWarning"), unshown, "is only for a deprecated version")
+		k.require(v.Deprecated || v.DeprecationWarning == nil, path.Child("deprecationWarning"), unshown,
+			"is only for a deprecated version")
 		if v.Subresources != nil && v.Subresources.Scale != nil {
 			k.checkScale(v.Subresources.Scale, path.Child("subresources", "scale"))
 		}
@@ -136,10 +146,13 @@ func (k *definitionCheck) checkVersions(list *field.Path) {
 }
 
 func (k *definitionCheck) checkScale(s *apiextensionsv1.CustomResourceSubresourceScale, path *field.Path) {
-	k.require(strings.HasPrefix(s.SpecReplicasPath, ".spec."), path.Child("specReplicasPath"), s.SpecReplicasPath, "must be below .spec")
-	k.require(strings.HasPrefix(s.StatusReplicasPath, ".status."), path.Child("statusReplicasPath"), s.StatusReplicasPath, "must be below .status")
+	k.require(strings.HasPrefix(s.SpecReplicasPath, ".spec."), path.Child("specReplicasPath"), s.SpecReplicasPath,
+		"must be below .spec")
+	k.require(strings.HasPrefix(s.StatusReplicasPath, ".status."), path.Child("statusReplicasPath"),
+		s.StatusReplicasPath, "must be below .status")
 	if p := s.LabelSelectorPath; p != nil && *p != "" {
-		k.require(strings.HasPrefix(*p, ".spec.") || strings.HasPrefix(*p, ".status."), path.Child("labelSelectorPath"), *p, "must be below .spec or .status")
+		k.require(strings.HasPrefix(*p, ".spec.") || strings.HasPrefix(*p, ".status."), path.Child("labelSelectorPath"),
+			*p, "must be below .spec or .status")
 	}
 }
 
@@ -152,7 +165,9 @@ func (k *definitionCheck) checkColumn(c apiextensionsv1.CustomResourceColumnDefi
 	}
 }
 
-func (k *definitionCheck) checkSelectable(all []apiextensionsv1.SelectableField, root *structural.Structural, path *field.Path) {
+func (k *definitionCheck) checkSelectable(
+	all []apiextensionsv1.SelectableField, root *structural.Structural, path *field.Path,
+) {
 	if len(all) > maxSelectableFields {
 		k.errs = append(k.errs, field.TooMany(path, len(all), maxSelectableFields))
 		return
@@ -163,13 +178,16 @@ func (k *definitionCheck) checkSelectable(all []apiextensionsv1.SelectableField,
 			s = cmp.Or(memberSchema(s, name), &structural.Structural{})
 		}
 		isOwn := strings.HasPrefix(f.JSONPath, ".") && !strings.HasPrefix(f.JSONPath, ".metadata.")
-		k.require(isOwn && (s.Type == "string" || s.Type == "integer" || s.Type == "boolean"), path, f.JSONPath, "must lead to a string, an integer or a boolean outside the metadata")
+		k.require(isOwn && (s.Type == "string" || s.Type == "integer" || s.Type == "boolean"), path, f.JSONPath,
+			"must lead to a string, an integer or a boolean outside the metadata")
 		k.require(!slices.Contains(all[:i], f), path, f.JSONPath, "must be unique")
 	}
 }
 
 // checkSchema returns nil for one that is not structural.
-func (k *definitionCheck) checkSchema(written *apiextensionsv1.CustomResourceValidation, path *field.Path) *structural.Structural {
+func (k *definitionCheck) checkSchema(
+	written *apiextensionsv1.CustomResourceValidation, path *field.Path,
+) *structural.Structural {
 	s, err := compileSchema(written, nil)
 	if err != nil {
 		k.errs = append(k.errs, field.Invalid(path, unshown, err.Error()))
@@ -179,9 +197,10 @@ func (k *definitionCheck) checkSchema(written *apiextensionsv1.CustomResourceVal
 		return nil
 	}
 	k.require(!s.root.Nullable, path.Child("nullable"), true, "must be false at the root")
-	walkSchema(new(s.root.Properties["metadata"]), path.Child("properties").Key("metadata"), func(part *structural.Structural, path *field.Path) {
-		k.require(part.Default.Object == nil, path.Child("default"), unshown, "must not be set in the metadata")
-	})
+	walkSchema(new(s.root.Properties["metadata"]), path.Child("properties").Key("metadata"),
+		func(part *structural.Structural, path *field.Path) {
+			k.require(part.Default.Object == nil, path.Child("default"), unshown, "must not be set in the metadata")
+		})
 	walkSchema(s.root, path, k.checkPart)
 	if s.hasRules && k.engine == nil {
 		k.warnings.Addf(rulesUnchecked, k.def.Name)
@@ -195,9 +214,11 @@ func (k *definitionCheck) checkPart(s *structural.Structural, path *field.Path) 
 	if s.Type != "" {
 		k.requireOneOf(path.Child("type"), s.Type, "array", "boolean", "integer", "number", "object", "string")
 	}
-	k.require(s.ValueValidation == nil || !s.ValueValidation.UniqueItems, path.Child("uniqueItems"), true, "takes quadratic time; use x-kubernetes-list-type: set")
+	k.require(s.ValueValidation == nil || !s.ValueValidation.UniqueItems, path.Child("uniqueItems"), true,
+		"takes quadratic time; use x-kubernetes-list-type: set")
 	if more := s.AdditionalProperties; more != nil && len(s.Properties) > 0 {
-		k.require(more.Bool && more.Structural == nil, path.Child("additionalProperties"), unshown, "cannot be combined with properties")
+		k.require(more.Bool && more.Structural == nil, path.Child("additionalProperties"), unshown,
+			"cannot be combined with properties")
 	}
 	if s.XMapType != nil {
 		k.requireOneOf(path.Child("x-kubernetes-map-type"), *s.XMapType, "atomic", "granular")
@@ -209,7 +230,8 @@ func (k *definitionCheck) checkPart(s *structural.Structural, path *field.Path) 
 	if s.Default.Object != nil {
 		value := runtime.DeepCopyJSONValue(s.Default.Object)
 		if unknown := pruning.PruneWithOptions(value, s, false, trackUnknown); len(unknown) > 0 {
-			k.errs = append(k.errs, field.Invalid(path.Child("default"), unshown, fmt.Sprintf("has the unknown field %q", unknown[0])))
+			k.errs = append(k.errs, field.Invalid(path.Child("default"), unshown,
+				fmt.Sprintf("has the unknown field %q", unknown[0])))
 		}
 		for _, fault := range validateValue(valueSchemaOf(s), nil, value) {
 			fault.Field = strings.TrimRight(path.Child("default", fault.Field).String(), ".")
@@ -221,16 +243,21 @@ func (k *definitionCheck) checkPart(s *structural.Structural, path *field.Path) 
 func (k *definitionCheck) checkListType(s *structural.Structural, path *field.Path) {
 	listType, keys := *cmp.Or(s.XListType, new("")), path.Child("x-kubernetes-list-map-keys")
 	k.requireOneOf(path.Child("x-kubernetes-list-type"), listType, "atomic", "map", "set")
-	k.require((listType == "map") == (len(s.XListMapKeys) > 0), keys, s.XListMapKeys, "must be set with the list type map, and only then")
+	k.require((listType == "map") == (len(s.XListMapKeys) > 0), keys, s.XListMapKeys,
+		"must be set with the list type map, and only then")
 	k.require(s.Type == "array", path.Child("type"), s.Type, "must be array with x-kubernetes-list-type")
 	item := cmp.Or(s.Items, &structural.Structural{})
-	isAtomic := *cmp.Or(item.XListType, new("atomic")) == "atomic" && (item.Type != "object" || *cmp.Or(item.XMapType, new("")) == "atomic")
+	isAtomic := *cmp.Or(item.XListType, new("atomic")) == "atomic" &&
+		(item.Type != "object" || *cmp.Or(item.XMapType, new("")) == "atomic")
 	k.require(listType != "set" || isAtomic, path.Child("items"), unshown, "must be atomic in a set")
-	k.require(listType == "atomic" || !item.Nullable, path.Child("items", "nullable"), true, "must be false in a set or a map")
+	k.require(listType == "atomic" || !item.Nullable, path.Child("items", "nullable"), true,
+		"must be false in a set or a map")
 	for i, name := range s.XListMapKeys {
 		key, found := item.Properties[name]
-		isPresent := key.Default.Object != nil || item.ValueValidation != nil && slices.Contains(item.ValueValidation.Required, name)
-		k.require(found && isPresent && !key.Nullable && key.Type != "array" && key.Type != "object", keys.Index(i), name,
+		isPresent := key.Default.Object != nil ||
+			item.ValueValidation != nil && slices.Contains(item.ValueValidation.Required, name)
+		k.require(found && isPresent && !key.Nullable && key.Type != "array" && key.Type != "object",
+			keys.Index(i), name,
 			"must be a scalar property of the items that is required or has a default")
 	}
 }

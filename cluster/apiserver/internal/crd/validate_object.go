@@ -22,7 +22,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 )
 
-// validateChange lets an update keep what a stricter schema has made invalid. Otherwise not even a finalizer could be removed.
+// validateChange lets an update keep what a stricter schema has made invalid. Otherwise not even a finalizer could be
+// removed.
 func (s *objectSchema) validateChange(ctx context.Context, c *kube.Change) field.ErrorList {
 	var old any
 	if c.Old != nil {
@@ -42,7 +43,8 @@ func (s *objectSchema) validateChange(ctx context.Context, c *kube.Change) field
 	case !s.hasRules:
 	case s.validator == nil:
 		c.Warnings.Addf(rulesUnchecked, c.Type.GroupResource())
-	case !slices.ContainsFunc(errs, func(e *field.Error) bool { return e.Type != field.ErrorTypeInvalid }): // rules rely on types and sizes
+	case !slices.ContainsFunc(errs, func(e *field.Error) bool { return e.Type != field.ErrorTypeInvalid }):
+		// Rules rely on types and sizes.
 		errs = append(errs, s.validator()(ctx, c)...)
 	}
 	return errs
@@ -53,7 +55,8 @@ const rulesUnchecked = "the x-kubernetes-validations of %s are not checked: the 
 func validateEmbedded(o *kube.Object, path *field.Path) field.ErrorList {
 	meta := kube.MetaOf(o)
 	meta.Name = cmp.Or(meta.Name, "optional")
-	errs := apivalidation.ValidateObjectMeta(meta, meta.Namespace != "", func(string, bool) []string { return nil }, path.Child("metadata"))
+	errs := apivalidation.ValidateObjectMeta(meta, meta.Namespace != "", func(string, bool) []string { return nil },
+		path.Child("metadata"))
 	if gv, err := schema.ParseGroupVersion(o.GetAPIVersion()); err != nil || gv.Version == "" {
 		errs = append(errs, field.Required(path.Child("apiVersion"), "must be a version, or group/version"))
 	}
@@ -114,14 +117,19 @@ func (r *ratchet) Validate(value any) *validate.Result {
 	}
 	members, _ := old.(map[string]any)
 	findItem := indexItems(r.schema, old)
-	result := validate.NewSchemaValidator(r.schema, nil, r.path, strfmt.Default, func(o *validate.SchemaValidatorOptions) {
-		o.NewValidatorForField = func(name string, s *spec.Schema, _ any, path string, _ strfmt.Registry, _ ...validate.Option) validate.ValueValidator {
-			return &ratchet{s, path, func(any) any { return members[name] }, r.faults}
-		}
-		o.NewValidatorForIndex = func(_ int, s *spec.Schema, _ any, path string, _ strfmt.Registry, _ ...validate.Option) validate.ValueValidator {
-			return &ratchet{s, path, findItem, r.faults}
-		}
-	}).Validate(value)
+	result := validate.NewSchemaValidator(r.schema, nil, r.path, strfmt.Default,
+		func(o *validate.SchemaValidatorOptions) {
+			o.NewValidatorForField = func(
+				name string, s *spec.Schema, _ any, path string, _ strfmt.Registry, _ ...validate.Option,
+			) validate.ValueValidator {
+				return &ratchet{s, path, func(any) any { return members[name] }, r.faults}
+			}
+			o.NewValidatorForIndex = func(
+				_ int, s *spec.Schema, _ any, path string, _ strfmt.Registry, _ ...validate.Option,
+			) validate.ValueValidator {
+				return &ratchet{s, path, findItem, r.faults}
+			}
+		}).Validate(value)
 	if result.HasErrors() {
 		*r.faults++
 	}

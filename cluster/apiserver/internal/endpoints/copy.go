@@ -63,7 +63,12 @@ type copier struct {
 
 // Copy keeps the rows equal to the slices of the services, until ctx ends or it fails.
 func (cfg Config) Copy(ctx context.Context) error {
-	c := &copier{Config: cfg, copied: map[string]map[string]source{}, due: map[string]*clusterparts.Service{}, wake: make(chan struct{}, 1)}
+	c := &copier{
+		Config: cfg,
+		copied: map[string]map[string]source{},
+		due:    map[string]*clusterparts.Service{},
+		wake:   make(chan struct{}, 1),
+	}
 	c.decodePod = workload.NewPodDecoder()
 	for kv, err := range c.Store.Range(ctx, raftstore.Range{Prefix: slicePrefix, KeysOnly: true}) {
 		if err != nil {
@@ -127,7 +132,8 @@ func (c *copier) copyRounds(ctx context.Context) error {
 					rest += time.Duration(len(rows[key].Endpoints)) * restPerEndpoint
 				}
 			}
-			if _, err := c.Store.Update(ctx, func(tx *raftstore.Tx) error { c.putRows(tx, rows); return nil }); err != nil {
+			_, err := c.Store.Update(ctx, func(tx *raftstore.Tx) error { c.putRows(tx, rows); return nil })
+			if err != nil {
 				return err
 			}
 		}
@@ -135,7 +141,8 @@ func (c *copier) copyRounds(ctx context.Context) error {
 	}
 }
 
-// planService updates copied, and returns the keys that differ. Those that go come last, so that the service is never without slices.
+// planService updates copied, and returns the keys that differ. Those that go come last, so that the service is never
+// without slices.
 func (c *copier) planService(ctx context.Context, key string, s *clusterparts.Service) (changed []string) {
 	had, wanted := c.copied[key], map[string]source{}
 	if row, err := c.Store.Get(ctx, schema.Services+key, raftstore.Local()); err == nil && s != nil {
@@ -163,7 +170,8 @@ func (c *copier) planService(ctx context.Context, key string, s *clusterparts.Se
 	return changed
 }
 
-// newRow returns nil for a slice that is gone. It reads the pods outside the transaction, which their changes would make fail.
+// newRow returns nil for a slice that is gone. It reads the pods outside the transaction, which their changes would
+// make fail.
 func (c *copier) newRow(ctx context.Context, from source) *sliceRow {
 	s := from.slice
 	if s == nil {
@@ -171,7 +179,12 @@ func (c *copier) newRow(ctx context.Context, from source) *sliceRow {
 	}
 	row := &sliceRow{Service: from.service, Labels: s.Labels, IPv6: s.IPv6, Secondary: from.secondary}
 	for _, p := range s.Ports {
-		row.Ports = append(row.Ports, corev1.EndpointPort{Name: p.Name, Port: int32(p.Port), Protocol: corev1.Protocol(p.Protocol), AppProtocol: unlessEmpty(p.AppProtocol)})
+		row.Ports = append(row.Ports, corev1.EndpointPort{
+			Name:        p.Name,
+			Port:        int32(p.Port),
+			Protocol:    corev1.Protocol(p.Protocol),
+			AppProtocol: unlessEmpty(p.AppProtocol),
+		})
 	}
 	for _, e := range s.Endpoints {
 		var uid types.UID
@@ -179,7 +192,10 @@ func (c *copier) newRow(ctx context.Context, from source) *sliceRow {
 		if pod, err := c.decodePod(stored.Value); err == nil {
 			uid = types.UID(pod.UID())
 		}
-		row.Endpoints = append(row.Endpoints, endpoint{e.Addr.String(), e.Pod, uid, e.Hostname, e.Node, e.Zone, e.Ready, e.Serving, e.Terminating, e.ForNodes, e.ForZones})
+		row.Endpoints = append(row.Endpoints, endpoint{
+			e.Addr.String(), e.Pod, uid, e.Hostname, e.Node, e.Zone, e.Ready, e.Serving, e.Terminating, e.ForNodes,
+			e.ForZones,
+		})
 	}
 	slices.SortFunc(row.Endpoints, func(a, b endpoint) int { return strings.Compare(a.Pod, b.Pod) })
 	return row
@@ -199,7 +215,8 @@ func (c *copier) putRows(tx *raftstore.Tx, rows map[string]*sliceRow) {
 			continue
 		}
 		tx.Delete(headPrefix + of)
-		if side, err := tx.Get(storage.SidePrefix + c.Written + of); err == nil { // the Endpoints that come to light need a new version
+		if side, err := tx.Get(storage.SidePrefix + c.Written + of); err == nil {
+			// The Endpoints that come to light need a new version.
 			tx.Put(side.Key, side.Value)
 		}
 	}

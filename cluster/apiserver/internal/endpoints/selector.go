@@ -7,7 +7,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// FollowSelectors lets a service change between a selector and Endpoints that clients write, whose rows are written. Call it after [Install].
+// FollowSelectors lets a service change between a selector and Endpoints that clients write, whose rows are written.
+// Call it after [Install].
 //
 // Written ones that stayed beside a selector would get traffic, and be hidden by the derived ones.
 func FollowSelectors(services, endpoints *kube.View, written state.Kind) {

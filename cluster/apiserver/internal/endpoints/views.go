@@ -1,5 +1,5 @@
-// Package endpoints shows the Endpoints and EndpointSlices of services with a selector. Each node works those out for itself, and in an
-// order of its own. So one server copies what it has into the store, and all show that copy.
+// Package endpoints shows the Endpoints and EndpointSlices of services with a selector. Each node works those out for
+// itself, and in an order of its own. So one server copies what it has into the store, and all show that copy.
 package endpoints
 
 import (
@@ -21,7 +21,8 @@ import (
 
 const (
 	slicePrefix = kube.Prefix + "slices/" // namespace/service/the end of the slice's name: a sliceRow
-	// A service's head is written with each change of its slices, so that the version of its Endpoints also grows when one goes.
+	// A service's head is written with each change of its slices, so that the version of its Endpoints also grows when
+	// one goes.
 	headPrefix = kube.Prefix + "endpoints/" // namespace/service: an identity
 
 	maxAddresses = 1000 // of Endpoints, as in Kubernetes
@@ -75,7 +76,12 @@ func Install(endpoints, endpointSlices *kube.View) {
 	addDerived(endpointSlices, slicePrefix, sliceKey, readSlice)
 }
 
-func addDerived(v *kube.View, prefix string, keyOf func(kube.Name) string, read func(kube.Reader, *metav1.ObjectMeta, sliceRow) map[string]any) {
+func addDerived(
+	v *kube.View,
+	prefix string,
+	keyOf func(kube.Name) string,
+	read func(kube.Reader, *metav1.ObjectMeta, sliceRow) map[string]any,
+) {
 	written := *v
 	v.Prefixes = append(slices.Clip(v.Prefixes), prefix)
 	v.Names = func(r kube.Reader, key string) []kube.Name {
@@ -92,7 +98,12 @@ func addDerived(v *kube.View, prefix string, keyOf func(kube.Name) string, read 
 		if !found || json.Unmarshal(kv.Value, &row) != nil {
 			return written.Read(r, name)
 		}
-		meta := &metav1.ObjectMeta{Namespace: name.Namespace, Name: name.Name, CreationTimestamp: row.Created, Generation: int64(kv.Version)}
+		meta := &metav1.ObjectMeta{
+			Namespace:         name.Namespace,
+			Name:              name.Name,
+			CreationTimestamp: row.Created,
+			Generation:        int64(kv.Version),
+		}
 		meta.UID = kube.UID(kv.Key, kv.Create, strconv.Itoa(row.Deletions))
 		e := kube.NewEntry(meta, kv.Mod, kube.Encode(read(r, meta, row)))
 		e.Derived = true
@@ -126,22 +137,47 @@ func (e endpoint) target(namespace string) *corev1.ObjectReference {
 func readSlice(_ kube.Reader, meta *metav1.ObjectMeta, row sliceRow) map[string]any {
 	service := kube.ParseName(serviceOf(sliceKey(kube.NameOf(meta)))).Name
 	meta.GenerateName = service + "-"
-	meta.Labels = labels.Merge(row.Labels, labels.Set{discoveryv1.LabelServiceName: service, discoveryv1.LabelManagedBy: "endpointslice-controller.k8s.io"})
-	meta.OwnerReferences = []metav1.OwnerReference{{APIVersion: "v1", Kind: "Service", Name: service, UID: row.Service, Controller: new(true)}}
+	meta.Labels = labels.Merge(row.Labels, labels.Set{
+		discoveryv1.LabelServiceName: service,
+		discoveryv1.LabelManagedBy:   "endpointslice-controller.k8s.io",
+	})
+	meta.OwnerReferences = []metav1.OwnerReference{
+		{APIVersion: "v1", Kind: "Service", Name: service, UID: row.Service, Controller: new(true)},
+	}
 	s := discoveryv1.EndpointSlice{AddressType: discoveryv1.AddressTypeIPv4}
 	if row.IPv6 {
 		s.AddressType = discoveryv1.AddressTypeIPv6
 	}
 	for _, p := range row.Ports {
-		s.Ports = append(s.Ports, discoveryv1.EndpointPort{Name: &p.Name, Protocol: &p.Protocol, Port: &p.Port, AppProtocol: p.AppProtocol})
+		s.Ports = append(s.Ports, discoveryv1.EndpointPort{
+			Name:        &p.Name,
+			Protocol:    &p.Protocol,
+			Port:        &p.Port,
+			AppProtocol: p.AppProtocol,
+		})
 	}
 	for _, e := range row.Endpoints {
 		s.Endpoints = append(s.Endpoints, discoveryv1.Endpoint{
-			Addresses: []string{e.Addr}, Conditions: discoveryv1.EndpointConditions{Ready: &e.Ready, Serving: &e.Serving, Terminating: &e.Terminating},
-			Hostname: unlessEmpty(e.Hostname), NodeName: unlessEmpty(e.Node), Zone: unlessEmpty(e.Zone), TargetRef: e.target(meta.Namespace), Hints: e.hints(),
+			Addresses: []string{e.Addr},
+			Conditions: discoveryv1.EndpointConditions{
+				Ready:       &e.Ready,
+				Serving:     &e.Serving,
+				Terminating: &e.Terminating,
+			},
+			Hostname:  unlessEmpty(e.Hostname),
+			NodeName:  unlessEmpty(e.Node),
+			Zone:      unlessEmpty(e.Zone),
+			TargetRef: e.target(meta.Namespace),
+			Hints:     e.hints(),
 		})
 	}
-	return map[string]any{"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": s.AddressType, "ports": s.Ports, "endpoints": s.Endpoints}
+	return map[string]any{
+		"apiVersion":  "discovery.k8s.io/v1",
+		"kind":        "EndpointSlice",
+		"addressType": s.AddressType,
+		"ports":       s.Ports,
+		"endpoints":   s.Endpoints,
+	}
 }
 
 func (e endpoint) hints() *discoveryv1.EndpointHints {
@@ -196,7 +232,12 @@ func addAddresses(subsets []*subset, namespace string, ports []corev1.EndpointPo
 		if e.Ready {
 			list = &subsets[i].Addresses
 		}
-		*list = append(*list, corev1.EndpointAddress{IP: e.Addr, Hostname: e.Hostname, NodeName: unlessEmpty(e.Node), TargetRef: e.target(namespace)})
+		*list = append(*list, corev1.EndpointAddress{
+			IP:        e.Addr,
+			Hostname:  e.Hostname,
+			NodeName:  unlessEmpty(e.Node),
+			TargetRef: e.target(namespace),
+		})
 	}
 	return subsets
 }

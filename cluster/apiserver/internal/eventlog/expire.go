@@ -22,8 +22,8 @@ const (
 	rowsPerWrite  = 512
 )
 
-// Expire deletes the rows of a view that have not changed for an hour, until ctx ends or it fails. It goes by the revision that the
-// store had then, so it needs no times from clients, and no lease.
+// Expire deletes the rows of a view that have not changed for an hour, until ctx ends or it fails. It goes by the
+// revision that the store had then, so it needs no times from clients, and no lease.
 func Expire(ctx context.Context, store *raftstore.Store, v *kube.View) error {
 	marks := []raftstore.Revision{store.Revision()}
 	for retry.Sleep(ctx, sweepInterval) {
@@ -67,7 +67,8 @@ func deleteThrough(ctx context.Context, store *raftstore.Store, prefix string, l
 
 // followNamespaces has the events of a namespace go with it.
 func (w *recorder) followNamespaces(ctx context.Context) error {
-	for ev, err := range w.Store.Watch(ctx, raftstore.Range{Prefix: schema.Namespaces, KeysOnly: true}, raftstore.Local()) {
+	for ev, err := range w.Store.Watch(ctx, raftstore.Range{Prefix: schema.Namespaces, KeysOnly: true},
+		raftstore.Local()) {
 		if err != nil {
 			return err
 		} else if ev.Op == clusterparts.Delete {
@@ -93,7 +94,8 @@ func (w *recorder) dropNamespaces(ctx context.Context, gone []string) error {
 			kept = append(kept, line...)
 		}
 		if len(kept) < len(row.Value) {
-			if _, err := w.Store.Put(ctx, row.Key, kept, raftstore.IfRevision(row.Mod)); err != nil && !errors.Is(err, raftstore.ErrConflict) {
+			_, err := w.Store.Put(ctx, row.Key, kept, raftstore.IfRevision(row.Mod))
+			if err != nil && !errors.Is(err, raftstore.ErrConflict) {
 				return err
 			}
 		}

@@ -23,7 +23,11 @@ import (
 )
 
 var nodeReasons = map[string]string{
-	"Up": "NodeReady", "Down": "NodeNotReady", "Cordoned": "NodeNotSchedulable", "Uncordoned": "NodeSchedulable", "Removed": "RemovingNode",
+	"Up":         "NodeReady",
+	"Down":       "NodeNotReady",
+	"Cordoned":   "NodeNotSchedulable",
+	"Uncordoned": "NodeSchedulable",
+	"Removed":    "RemovingNode",
 }
 
 // translateEvent returns a record without its time.
@@ -36,7 +40,8 @@ func (w *recorder) translateEvent(ctx context.Context, seen state.Event) record 
 		if row, err := w.Store.Get(ctx, schema.Nodes+key, raftstore.Local()); err == nil {
 			e.About.UID = kube.UID(row.Key, row.Create, "")
 		}
-		e.About.Kind, e.Reason, e.Message = "Node", cmp.Or(nodeReasons[e.Reason], e.Reason), cmp.Or(e.Message, "Node "+key+" is "+strings.ToLower(e.Reason))
+		e.About.Kind, e.Reason, e.Message = "Node", cmp.Or(nodeReasons[e.Reason], e.Reason), cmp.Or(e.Message,
+			"Node "+key+" is "+strings.ToLower(e.Reason))
 		return e
 	}
 	e.About.Kind, e.About.UID = "Pod", types.UID(seen.UID)
@@ -76,7 +81,8 @@ func explainWait(message string) (reason string, isWarning bool) {
 
 // followSets reads their events off their statuses, which no other part of a server follows.
 func (w *recorder) followSets(ctx context.Context) error {
-	for batch, err := range w.Store.History(ctx, raftstore.Range{Prefix: schema.Statuses}, w.Store.Revision()+1, raftstore.Prev()) {
+	for batch, err := range w.Store.History(ctx, raftstore.Range{Prefix: schema.Statuses}, w.Store.Revision()+1,
+		raftstore.Prev()) {
 		if err != nil {
 			return err
 		}
@@ -106,7 +112,13 @@ func eventsOfSet(change raftstore.Change) (all []record) {
 		return nil
 	}
 	add := func(reason string, isWarning bool, message string) {
-		all = append(all, record{About: about, Time: time.Now(), Reason: reason, Message: events.Shorten(message), Warning: isWarning})
+		all = append(all, record{
+			About:   about,
+			Time:    time.Now(),
+			Reason:  reason,
+			Message: events.Shorten(message),
+			Warning: isWarning,
+		})
 	}
 	sizes := map[string]int{}
 	for _, t := range was.Templates {
@@ -115,7 +127,8 @@ func eventsOfSet(change raftstore.Change) (all []record) {
 	for _, t := range slices.Backward(s.Templates) {
 		if from := sizes[t.Hash]; about.Kind == "Deployment" && from != t.Replicas {
 			way := map[bool]string{true: "up", false: "down"}[t.Replicas > from]
-			add("ScalingReplicaSet", false, fmt.Sprintf("Scaled %s replica set %s-%s from %d to %d", way, about.Name, t.Hash, from, t.Replicas))
+			add("ScalingReplicaSet", false, fmt.Sprintf("Scaled %s replica set %s-%s from %d to %d",
+				way, about.Name, t.Hash, from, t.Replicas))
 		}
 	}
 	switch {
@@ -131,8 +144,14 @@ func eventsOfSet(change raftstore.Change) (all []record) {
 }
 
 var setVersions = map[string]string{
-	"Deployment": "apps/v1", "ReplicaSet": "apps/v1", "StatefulSet": "apps/v1", "DaemonSet": "apps/v1", "Job": "batch/v1", "CronJob": "batch/v1",
-	"ReplicationController": "v1", "HorizontalPodAutoscaler": "autoscaling/v2",
+	"Deployment":              "apps/v1",
+	"ReplicaSet":              "apps/v1",
+	"StatefulSet":             "apps/v1",
+	"DaemonSet":               "apps/v1",
+	"Job":                     "batch/v1",
+	"CronJob":                 "batch/v1",
+	"ReplicationController":   "v1",
+	"HorizontalPodAutoscaler": "autoscaling/v2",
 }
 
 // referToSet returns zero for a row of an application's own table.
@@ -145,5 +164,11 @@ func referToSet(rowKey string, s workload.Status) corev1.ObjectReference {
 		return corev1.ObjectReference{}
 	}
 	name := kube.ParseName(key)
-	return corev1.ObjectReference{APIVersion: setVersions[kind], Kind: kind, Namespace: name.Namespace, Name: name.Name, UID: kube.UID(rowKey, s.Created, "")}
+	return corev1.ObjectReference{
+		APIVersion: setVersions[kind],
+		Kind:       kind,
+		Namespace:  name.Namespace,
+		Name:       name.Name,
+		UID:        kube.UID(rowKey, s.Created, ""),
+	}
 }

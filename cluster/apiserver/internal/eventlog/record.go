@@ -51,8 +51,8 @@ type recorder struct {
 	due backlog
 }
 
-// Record stores the events of pods, nodes and sets, until ctx ends or it fails. What does not fit one row a second is dropped before
-// any work is spent on it.
+// Record stores the events of pods, nodes and sets, until ctx ends or it fails. What does not fit one row a second is
+// dropped before any work is spent on it.
 func (cfg Config) Record(ctx context.Context) error {
 	w := &recorder{Config: cfg, wake: make(chan struct{}, 1)}
 	g, ctx := errgroup.WithContext(ctx)
@@ -82,7 +82,8 @@ func (w *recorder) followNode(ctx context.Context) error {
 	for e, err := range w.Events(ctx) {
 		if err != nil {
 			return err
-		} else if e.Object == "" || e.Reason == "Deleted" || e.Reason == "Ready" || !e.Time.After(stored) && !e.Time.After(began) {
+		} else if e.Object == "" || e.Reason == "Deleted" || e.Reason == "Ready" ||
+			!e.Time.After(stored) && !e.Time.After(began) {
 			continue
 		}
 		w.mu.Lock()
@@ -154,7 +155,12 @@ func appendBatch(tx *raftstore.Tx, all []record) {
 		}
 	}
 	if end := serial + uint64(len(all)); end > maxStored {
-		for old := range tx.Range(raftstore.Range{From: batchPrefix, To: batchKey(end - maxStored), KeysOnly: true, Limit: rowsPerWrite}) {
+		for old := range tx.Range(raftstore.Range{
+			From:     batchPrefix,
+			To:       batchKey(end - maxStored),
+			KeysOnly: true,
+			Limit:    rowsPerWrite,
+		}) {
 			tx.Delete(old.Key)
 		}
 	}

@@ -19,8 +19,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// batchPrefix is followed by the serial number of a row's first event, in 16 hexadecimal digits. The row has a line for each event:
-// namespace/name, a space and its record. The name ends in that number and that of the line. A line may be empty.
+// batchPrefix is followed by the serial number of a row's first event, in 16 hexadecimal digits. The row has a line for
+// each event: namespace/name, a space and its record. The name ends in that number and that of the line. A line may be
+// empty.
 const batchPrefix = kube.Prefix + "events/"
 
 const component = "clusterparts"
@@ -38,7 +39,8 @@ func batchKey(serial uint64) string { return fmt.Sprintf("%s%016x", batchPrefix,
 func encodeBatch(serial uint64, all []record) (row []byte) {
 	for i, e := range all {
 		name := strings.TrimRight(fmt.Sprintf("%.200s", e.About.Name), ".-")
-		row = fmt.Appendf(row, "%s/%s.%012x-%02x %s\n", cmp.Or(e.About.Namespace, metav1.NamespaceDefault), name, serial, i, kube.Encode(e))
+		row = fmt.Appendf(row, "%s/%s.%012x-%02x %s\n",
+			cmp.Or(e.About.Namespace, metav1.NamespaceDefault), name, serial, i, kube.Encode(e))
 	}
 	return row
 }
@@ -104,11 +106,26 @@ func (e record) toEntry(name kube.Name, row raftstore.KV) *kube.Entry {
 	if e.Warning {
 		severity = corev1.EventTypeWarning
 	}
-	meta := &metav1.ObjectMeta{Namespace: name.Namespace, Name: name.Name, UID: kube.UID(row.Key, row.Create, name.Name), CreationTimestamp: at}
+	meta := &metav1.ObjectMeta{
+		Namespace:         name.Namespace,
+		Name:              name.Name,
+		UID:               kube.UID(row.Key, row.Create, name.Name),
+		CreationTimestamp: at,
+	}
 	entry := kube.NewEntry(meta, row.Create, kube.Encode(map[string]any{
-		"apiVersion": "v1", "kind": "Event", "involvedObject": e.About, "type": severity, "reason": e.Reason, "message": e.Message,
-		"count": 1, "firstTimestamp": at, "lastTimestamp": at, "eventTime": nil,
-		"source": corev1.EventSource{Component: component}, "reportingComponent": component, "reportingInstance": "",
+		"apiVersion":         "v1",
+		"kind":               "Event",
+		"involvedObject":     e.About,
+		"type":               severity,
+		"reason":             e.Reason,
+		"message":            e.Message,
+		"count":              1,
+		"firstTimestamp":     at,
+		"lastTimestamp":      at,
+		"eventTime":          nil,
+		"source":             corev1.EventSource{Component: component},
+		"reportingComponent": component,
+		"reportingInstance":  "",
 	}))
 	entry.Derived = true
 	return entry

@@ -16,7 +16,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Collector runs on one server. Each of its writes is conditional on what it was decided on, so a former leader does no harm.
+// Collector runs on one server. Each of its writes is conditional on what it was decided on, so a former leader does no
+// harm.
 type Collector struct {
 	Registry *registry.Registry
 	Store    *raftstore.Store
@@ -55,7 +56,8 @@ type collection struct {
 	views      map[*kube.View]bool
 }
 
-// collectOnce reads the owners after the links. A UID is known only once its object exists, so one that is missing then is gone.
+// collectOnce reads the owners after the links. A UID is known only once its object exists, so one that is missing then
+// is gone.
 func (c *Collector) collectOnce(ctx context.Context) ([]*kube.View, error) {
 	catalog, err1 := c.Registry.Catalog(ctx)
 	all, err2 := c.Registry.List(ctx, links, "")
@@ -111,7 +113,8 @@ func (p *collection) findFate(ctx context.Context, id ownerID) (string, error) {
 	return p.fates[id], nil
 }
 
-// mayHaveRow is for an owner that its view does not show. That is also so while its row does not decode, as in an upgrade of the application.
+// mayHaveRow is for an owner that its view does not show. That is also so while its row does not decode, as in an
+// upgrade of the application.
 func (c *Collector) mayHaveRow(ctx context.Context, v *kube.View, name kube.Name, uid types.UID) bool {
 	keys := []string{name.String()}
 	if name.Namespace == metav1.NamespaceDefault { // an application's key may leave it out
@@ -136,7 +139,8 @@ func (p *collection) attendToLink(ctx context.Context, link *kube.Entry) error {
 		return err
 	case e == nil, len(e.Meta.OwnerReferences) == 0 && policyOf(e.Meta) == "": // it was deleted or replaced from Go
 		_, err = p.Store.Update(ctx, func(tx *raftstore.Tx) error {
-			if now, err := t.View.Read(kube.TxReader{Tx: tx}, name); err != nil || now != nil && (e == nil || now.Version != e.Version) {
+			now, err := t.View.Read(kube.TxReader{Tx: tx}, name)
+			if err != nil || now != nil && (e == nil || now.Version != e.Version) {
 				return err
 			}
 			return links.Write(tx, &kube.Change{Name: kube.NameOf(link.Meta), Remove: true})
@@ -146,7 +150,9 @@ func (p *collection) attendToLink(ctx context.Context, link *kube.Entry) error {
 		if waits, err := p.hasDependents(ctx, e); err != nil {
 			return err
 		} else if !waits {
-			rest := slices.DeleteFunc(slices.Clone(e.Meta.Finalizers), func(f string) bool { return f == policyOf(e.Meta) })
+			rest := slices.DeleteFunc(slices.Clone(e.Meta.Finalizers), func(f string) bool {
+				return f == policyOf(e.Meta)
+			})
 			return p.editObject(ctx, t, e, func(o *kube.Object) { o.SetFinalizers(rest) })
 		}
 	}
@@ -182,7 +188,9 @@ func (p *collection) followOwners(ctx context.Context, t *kube.Type, e *kube.Ent
 		return nil
 	}
 	how := metav1.DeleteOptions{Preconditions: &metav1.Preconditions{ResourceVersion: &e.Meta.ResourceVersion}}
-	mayBeCycle := slices.ContainsFunc(p.dependents[e.Meta.UID], func(link *kube.Entry) bool { return len(link.Meta.Finalizers) > 0 })
+	mayBeCycle := slices.ContainsFunc(p.dependents[e.Meta.UID], func(link *kube.Entry) bool {
+		return len(link.Meta.Finalizers) > 0
+	})
 	if has[metav1.FinalizerDeleteDependents] && !mayBeCycle {
 		how.PropagationPolicy = new(metav1.DeletePropagationForeground)
 	}

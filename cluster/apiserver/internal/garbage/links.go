@@ -1,5 +1,5 @@
-// Package garbage deletes the objects whose owners are gone, and the side rows whose rows are. The pods and jobs of sets are package
-// workload's to collect.
+// Package garbage deletes the objects whose owners are gone, and the side rows whose rows are. The pods and jobs of
+// sets are package workload's to collect.
 package garbage
 
 import (
@@ -15,8 +15,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// links has an object for each one that the API has given owners, or that waits for its dependents. So the collector need not read all
-// objects. A link has the other's namespace, owners and finalizer, and the name "resource.group|name".
+// links has an object for each one that the API has given owners, or that waits for its dependents. So the collector
+// need not read all objects. A link has the other's namespace, owners and finalizer, and the name
+// "resource.group|name".
 var links = storage.Whole(schema.GroupResource{Resource: "links"})
 
 // KeepLink is admission in the transaction.
@@ -33,7 +34,8 @@ func KeepLink(tx *raftstore.Tx, c *kube.Change) error {
 	stored, err := links.Read(kube.TxReader{Tx: tx}, name)
 	if err != nil {
 		return err
-	} else if stored == nil && reflect.DeepEqual(owners, former) { // they came by Apply, perhaps from another cluster, or from a set
+	} else if stored == nil && reflect.DeepEqual(owners, former) {
+		// They came by Apply, perhaps from another cluster, or from a set.
 		owners = nil
 	}
 	link := &kube.Change{Name: name, New: &kube.Object{}, Remove: c.Remove || len(owners) == 0 && policy == ""}
@@ -42,7 +44,8 @@ func KeepLink(tx *raftstore.Tx, c *kube.Change) error {
 		link.New.SetFinalizers([]string{policy})
 	}
 	if stored == nil && link.Remove || stored != nil && !link.Remove &&
-		reflect.DeepEqual(owners, stored.Meta.OwnerReferences) && slices.Equal(link.New.GetFinalizers(), stored.Meta.Finalizers) {
+		reflect.DeepEqual(owners, stored.Meta.OwnerReferences) &&
+		slices.Equal(link.New.GetFinalizers(), stored.Meta.Finalizers) {
 		return nil
 	}
 	return links.Write(tx, link)
@@ -51,7 +54,8 @@ func KeepLink(tx *raftstore.Tx, c *kube.Change) error {
 // policyOf returns the finalizer by which a deleted object waits for the collector, or "".
 func policyOf(o metav1.Object) string {
 	for _, f := range o.GetFinalizers() {
-		if (f == metav1.FinalizerOrphanDependents || f == metav1.FinalizerDeleteDependents) && o.GetDeletionTimestamp() != nil {
+		if (f == metav1.FinalizerOrphanDependents || f == metav1.FinalizerDeleteDependents) &&
+			o.GetDeletionTimestamp() != nil {
 			return f
 		}
 	}

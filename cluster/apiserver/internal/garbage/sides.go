@@ -12,7 +12,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// SweepSides deletes the side rows whose rows are gone, until ctx ends or something fails. Who deletes a row from Go knows nothing of them.
+// SweepSides deletes the side rows whose rows are gone, until ctx ends or something fails. Who deletes a row from Go
+// knows nothing of them.
 func SweepSides(ctx context.Context, store *raftstore.Store) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(32)
@@ -39,7 +40,8 @@ func SweepSides(ctx context.Context, store *raftstore.Store) error {
 	}
 	g.Go(func() error {
 		since := store.Revision()
-		for kv, err := range store.Range(ctx, raftstore.Range{Prefix: storage.SidePrefix, KeysOnly: true}, raftstore.Local()) {
+		for kv, err := range store.Range(ctx, raftstore.Range{Prefix: storage.SidePrefix, KeysOnly: true},
+			raftstore.Local()) {
 			if err != nil {
 				return err
 			}

@@ -34,7 +34,8 @@ type Guard struct {
 // Serve lets a request through to next, with its User and without its credentials, if it may be served.
 func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, next kube.Handler) error {
 	isRead := q.Resource == "" && (q.Verb == "get" || q.Verb == "head")
-	isPublic := isRead && slices.Contains([]string{"/healthz", "/livez", "/readyz", "/version"}, strings.TrimSuffix(q.Path, "/"))
+	isPublic := isRead &&
+		slices.Contains([]string{"/healthz", "/livez", "/readyz", "/version"}, strings.TrimSuffix(q.Path, "/"))
 	limited := func(l *ratelimit.Limiter, who string, serve func() error) error {
 		done, err := l.Admit(who, q.IsStream())
 		if err != nil {
@@ -49,7 +50,9 @@ func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, n
 	user, credential, err := g.identifyUser(r)
 	if err != nil {
 		return limited(g.Strangers, ratelimit.Origin(r), func() error {
-			return g.Audit.Serve(w, r, q, kube.User{}, func(http.ResponseWriter, *http.Request, *kube.Request) error { return err })
+			return g.Audit.Serve(w, r, q, kube.User{}, func(http.ResponseWriter, *http.Request, *kube.Request) error {
+				return err
+			})
 		})
 	}
 	ratelimit.TrustConnection(r.Context())
@@ -58,7 +61,9 @@ func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, n
 	if !isRead || !strings.HasPrefix(q.Path, "/ui/") { // the page asks for each thing that it shows
 		p.needed = append(p.needed, new(*q))
 	}
-	if q.Verb == "get" && q.Resource == "pods" && slices.Contains([]string{"exec", "attach", "portforward"}, q.Subresource) { // a WebSocket
+	if q.Verb == "get" && q.Resource == "pods" &&
+		slices.Contains([]string{"exec", "attach", "portforward"}, q.Subresource) {
+		// A WebSocket.
 		p.needed = append(p.needed, new(*q))
 		p.needed[len(p.needed)-1].Verb = "create"
 	}
@@ -93,9 +98,11 @@ func (g *Guard) identifyUser(r *http.Request) (_ kube.User, c *authn.Credential,
 	return kube.User{}, nil, apierrors.NewUnauthorized("Unauthorized")
 }
 
-// withoutForeignCookies keeps another site's script from acting as the user of a browser, which asks no permission for a WebSocket or a plain POST.
+// withoutForeignCookies keeps another site's script from acting as the user of a browser, which asks no permission for
+// a WebSocket or a plain POST.
 func withoutForeignCookies(r *http.Request) *http.Request {
-	if origin := r.Header.Get("Origin"); origin != "" && origin != "https://"+r.Host && r.Header.Get("Sec-Fetch-Site") != "same-origin" {
+	origin := r.Header.Get("Origin")
+	if origin != "" && origin != "https://"+r.Host && r.Header.Get("Sec-Fetch-Site") != "same-origin" {
 		r = r.Clone(r.Context())
 		r.Header.Del("Cookie")
 	}
@@ -104,7 +111,13 @@ func withoutForeignCookies(r *http.Request) *http.Request {
 
 // AuthenticateToken returns who a request with only this token would be.
 func (g *Guard) AuthenticateToken(ctx context.Context, token string) (kube.User, error) {
-	r := &http.Request{Method: http.MethodGet, URL: &url.URL{Path: "/"}, Header: http.Header{"Authorization": {"Bearer " + token}}, Body: http.NoBody, TLS: &tls.ConnectionState{}}
+	r := &http.Request{
+		Method: http.MethodGet,
+		URL:    &url.URL{Path: "/"},
+		Header: http.Header{"Authorization": {"Bearer " + token}},
+		Body:   http.NoBody,
+		TLS:    &tls.ConnectionState{},
+	}
 	user, _, err := g.identifyUser(r.WithContext(ctx))
 	return user, err
 }

@@ -14,11 +14,12 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Version is a resourceVersion: a revision of the store, and below it a place among the objects that this revision has changed. So a
-// watch can resume amid a transaction.
+// Version is a resourceVersion: a revision of the store, and below it a place among the objects that this revision has
+// changed. So a watch can resume amid a transaction.
 type Version uint64
 
-// After a restore the revision is the time in microseconds. That leaves fewer bits for the place, since clients parse a version as an int64.
+// After a restore the revision is the time in microseconds. That leaves fewer bits for the place, since clients parse a
+// version as an int64.
 const (
 	placeBits, latePlaceBits = 20, 11
 	lateRevision             = 1 << 40
@@ -51,8 +52,9 @@ func VersionOf(rev raftstore.Revision, name Name) Version {
 
 func (v Version) String() string { return strconv.FormatUint(uint64(v), 10) }
 
-// UID returns that of the object of a row. part tells apart the objects of one row. The cluster's ID has no part in it: a restore
-// changes that, and all owners would seem to be gone. Stored objects carry the result, so it must never change.
+// UID returns that of the object of a row. part tells apart the objects of one row. The cluster's ID has no part in it:
+// a restore changes that, and all owners would seem to be gone. Stored objects carry the result, so it must never
+// change.
 func UID(rowKey string, created raftstore.Revision, part string) types.UID {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(rowKey+"\x00"+part), created))
 	sum[6], sum[8] = sum[6]&0x0f|0x80, sum[8]&0x3f|0x80 // RFC 9562, version 8
@@ -75,8 +77,8 @@ type Entry struct {
 	metaEnd int // in JSON
 }
 
-// NewEntry takes meta over. rev is the newest revision of the keys that can change the object. Each of parts is a JSON object on one
-// line with some of the other members; one has apiVersion and kind.
+// NewEntry takes meta over. rev is the newest revision of the keys that can change the object. Each of parts is a JSON
+// object on one line with some of the other members; one has apiVersion and kind.
 func NewEntry(meta *metav1.ObjectMeta, rev raftstore.Revision, parts ...[]byte) *Entry {
 	e, size := &Entry{}, 1
 	for _, part := range parts {

@@ -17,11 +17,19 @@ import (
 )
 
 // ErrNoRoute is for a path that is not served.
-var ErrNoRoute = NewError(http.StatusNotFound, metav1.StatusReasonNotFound, "the server could not find the requested resource")
+var ErrNoRoute = NewError(http.StatusNotFound, metav1.StatusReasonNotFound,
+	"the server could not find the requested resource")
 
 // NewError is for the codes that apimachinery has no function for.
 func NewError(code int32, reason metav1.StatusReason, format string, args ...any) error {
-	return &apierrors.StatusError{ErrStatus: metav1.Status{Status: metav1.StatusFailure, Code: code, Reason: reason, Message: fmt.Sprintf(format, args...)}}
+	return &apierrors.StatusError{
+		ErrStatus: metav1.Status{
+			Status:  metav1.StatusFailure,
+			Code:    code,
+			Reason:  reason,
+			Message: fmt.Sprintf(format, args...),
+		},
+	}
 }
 
 // StatusOf returns an error as clients get it.
@@ -56,7 +64,8 @@ func explainError(err error) error {
 		return apierrors.NewServiceUnavailable(err.Error())
 	case errors.As(err, new(*clusterparts.FieldError)):
 		return apierrors.NewBadRequest(err.Error())
-	case strings.Contains(err.Error(), "\ngoroutine "): // a panic with its stack, perhaps of Config.Authenticate for a stranger
+	case strings.Contains(err.Error(), "\ngoroutine "):
+		// A panic with its stack, perhaps of Config.Authenticate for a stranger.
 		err = errors.New("a panic; the server's log has it")
 	}
 	return apierrors.NewInternalError(err)
@@ -69,7 +78,9 @@ func IsCompacted(err error) bool { return errors.As(err, new(*raftstore.Compacte
 func FieldErrors(err error) (all field.ErrorList) {
 	switch e := err.(type) { //nolint:errorlint // it walks the tree
 	case *clusterparts.FieldError:
-		return field.ErrorList{{Type: field.ErrorTypeInvalid, Field: e.Path, BadValue: field.OmitValueType{}, Detail: e.Reason}}
+		return field.ErrorList{
+			{Type: field.ErrorTypeInvalid, Field: e.Path, BadValue: field.OmitValueType{}, Detail: e.Reason},
+		}
 	case interface{ Unwrap() error }:
 		return FieldErrors(e.Unwrap())
 	case interface{ Unwrap() []error }:

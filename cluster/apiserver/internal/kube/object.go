@@ -62,7 +62,8 @@ func As[T any](o *Object) *T {
 		return nil
 	}
 	typed := new(T)
-	_ = runtime.DefaultUnstructuredConverter.FromUnstructured(o.Object, typed) // Normalize has refused what does not convert
+	// Normalize has refused what does not convert.
+	_ = runtime.DefaultUnstructuredConverter.FromUnstructured(o.Object, typed)
 	return typed
 }
 
@@ -75,10 +76,19 @@ func From(typed any) *Object {
 // MetaOf returns a copy of a normalized object's metadata.
 func MetaOf(o *Object) *metav1.ObjectMeta {
 	meta := &metav1.ObjectMeta{ // As takes several times as long
-		Name: o.GetName(), GenerateName: o.GetGenerateName(), Namespace: o.GetNamespace(), UID: o.GetUID(), ResourceVersion: o.GetResourceVersion(),
-		Generation: o.GetGeneration(), CreationTimestamp: o.GetCreationTimestamp(), DeletionTimestamp: o.GetDeletionTimestamp(),
-		DeletionGracePeriodSeconds: o.GetDeletionGracePeriodSeconds(), Labels: o.GetLabels(), Annotations: o.GetAnnotations(),
-		OwnerReferences: o.GetOwnerReferences(), Finalizers: o.GetFinalizers(),
+		Name:                       o.GetName(),
+		GenerateName:               o.GetGenerateName(),
+		Namespace:                  o.GetNamespace(),
+		UID:                        o.GetUID(),
+		ResourceVersion:            o.GetResourceVersion(),
+		Generation:                 o.GetGeneration(),
+		CreationTimestamp:          o.GetCreationTimestamp(),
+		DeletionTimestamp:          o.GetDeletionTimestamp(),
+		DeletionGracePeriodSeconds: o.GetDeletionGracePeriodSeconds(),
+		Labels:                     o.GetLabels(),
+		Annotations:                o.GetAnnotations(),
+		OwnerReferences:            o.GetOwnerReferences(),
+		Finalizers:                 o.GetFinalizers(),
 	}
 	for _, item := range Field[[]any](o, "metadata", "managedFields") {
 		members, _ := item.(map[string]any)
@@ -90,8 +100,11 @@ func MetaOf(o *Object) *metav1.ObjectMeta {
 func managedFieldsOf(members map[string]any) metav1.ManagedFieldsEntry {
 	text := func(name string) string { return Field[string](&Object{Object: members}, name) }
 	entry := metav1.ManagedFieldsEntry{
-		Manager: text("manager"), Operation: metav1.ManagedFieldsOperationType(text("operation")), APIVersion: text("apiVersion"),
-		FieldsType: text("fieldsType"), Subresource: text("subresource"),
+		Manager:     text("manager"),
+		Operation:   metav1.ManagedFieldsOperationType(text("operation")),
+		APIVersion:  text("apiVersion"),
+		FieldsType:  text("fieldsType"),
+		Subresource: text("subresource"),
 	}
 	if at, err := time.Parse(time.RFC3339, text("time")); err == nil {
 		entry.Time = &metav1.Time{Time: at.Local()}

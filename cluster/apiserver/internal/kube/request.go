@@ -27,7 +27,8 @@ type Request struct {
 	// Verb is as in RBAC. Without a Resource it is the method, in lower case.
 	Verb                                  string
 	Group, Version, Resource, Subresource string
-	// Namespace is, for a Namespace, its own name. Name is, for a list or a watch, the only one that it can find, or "".
+	// Namespace is, for a Namespace, its own name. Name is, for a list or a watch, the only one that it can find, or
+	// "".
 	Namespace, Name string
 	// Rest is the path after the subresource, with its first slash.
 	Rest  string
@@ -37,7 +38,14 @@ type Request struct {
 // Handler serves a request. If it returns an error, it has written nothing.
 type Handler func(w http.ResponseWriter, r *http.Request, q *Request) error
 
-var verbs = map[string]string{"GET": "get", "HEAD": "get", "POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
+var verbs = map[string]string{
+	"GET":    "get",
+	"HEAD":   "get",
+	"POST":   "create",
+	"PUT":    "update",
+	"PATCH":  "patch",
+	"DELETE": "delete",
+}
 
 // ParseRequest returns a request without its User, also with an error.
 func ParseRequest(r *http.Request) (*Request, error) {
@@ -114,5 +122,6 @@ func (q *Request) Number(name string) (uint64, error) {
 
 // IsStream reports whether the answer may last for as long as the client likes.
 func (q *Request) IsStream() bool {
-	return q.Verb == "watch" || slices.Contains([]string{"log", "exec", "attach", "portforward", "proxy"}, q.Subresource)
+	return q.Verb == "watch" ||
+		slices.Contains([]string{"log", "exec", "attach", "portforward", "proxy"}, q.Subresource)
 }

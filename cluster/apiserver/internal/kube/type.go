@@ -14,8 +14,8 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation/field"
 )
 
-// Type is a kind in one version. It does not change once it is served. Its functions may be nil unless they say otherwise, and are called
-// concurrently.
+// Type is a kind in one version. It does not change once it is served. Its functions may be nil unless they say
+// otherwise, and are called concurrently.
 type Type struct {
 	schema.GroupVersionKind
 	Plural, Singular, ListKind string
@@ -37,11 +37,13 @@ type Type struct {
 	New func() runtime.Object
 	// Schema is the structural OpenAPI v3 schema of any other kind, as a CustomResourceDefinition has it.
 	Schema json.RawMessage
-	// Normalize drops the unknown fields, returns their paths, and fills in defaults. It refuses metadata of the wrong shape. Required.
+	// Normalize drops the unknown fields, returns their paths, and fills in defaults. It refuses metadata of the wrong
+	// shape. Required.
 	Normalize func(o *Object) (unknown []string, err error)
 	// SetDefaults is set if Normalize does nothing but call it with the object's Go value.
 	SetDefaults func(runtime.Object)
-	// Structure tells server-side apply how lists and maps merge. It is called when first needed. Default: lists are atomic.
+	// Structure tells server-side apply how lists and maps merge. It is called when first needed. Default: lists are
+	// atomic.
 	Structure func() (managedfields.TypeConverter, error)
 	// Prepare changes New after mutating admission, for any write.
 	Prepare func(c *Change)
@@ -78,7 +80,8 @@ type Subresource struct {
 	Scale *Scale
 	// Posted has an Answer.
 	Posted *Type
-	// Serve is for streams, with these Verbs and this Kind in discovery. If it returns an error, it has written nothing.
+	// Serve is for streams, with these Verbs and this Kind in discovery. If it returns an error, it has written
+	// nothing.
 	Serve func(w http.ResponseWriter, r *http.Request, q *Request) error
 	Verbs []string
 	Kind  string
@@ -95,7 +98,8 @@ func (t *Type) GroupResource() schema.GroupResource {
 	return schema.GroupResource{Group: t.Group, Resource: t.Plural}
 }
 
-// PodPath returns where the objects of a built-in kind have the metadata and the spec of the pods that they run. For a pod that is the root.
+// PodPath returns where the objects of a built-in kind have the metadata and the spec of the pods that they run. For a
+// pod that is the root.
 func (t *Type) PodPath() (path []string, hasPod bool) {
 	if t.New == nil {
 		return nil, false

@@ -32,8 +32,8 @@ func TypeOf(version schema.GroupVersion, zero runtime.Object, setDefaults func(r
 	}
 }
 
-// DecodeStrictly returns the paths of unknown fields. Unlike a conversion from an Object, it names a field of the wrong type, and refuses
-// a number that overflows.
+// DecodeStrictly returns the paths of unknown fields. Unlike a conversion from an Object, it names a field of the wrong
+// type, and refuses a number that overflows.
 func DecodeStrictly(data []byte, into any) (unknown []string, _ error) {
 	faults, err := kjson.UnmarshalStrict(data, into, kjson.DisallowUnknownFields)
 	for _, fault := range faults {

@@ -31,18 +31,21 @@ func (r TxReader) Get(key string) (raftstore.KV, bool) {
 	return kv, err == nil
 }
 
-// View shows rows as the objects of a resource. An object is a function of the store at one revision and of nothing else, not even of
-// the time. So all servers agree on it, and the store's history is that of the objects. The functions are called concurrently.
+// View shows rows as the objects of a resource. An object is a function of the store at one revision and of nothing
+// else, not even of the time. So all servers agree on it, and the store's history is that of the objects. The functions
+// are called concurrently.
 type View struct {
 	// Name is unique. Views with the same one must be alike.
 	Name string
 	// Prefixes cover the keys whose change can change an object.
 	Prefixes []string
-	// Names returns the objects that depend on such a key, and may add some that do not exist. For a change it is asked before and after.
+	// Names returns the objects that depend on such a key, and may add some that do not exist. For a change it is asked
+	// before and after.
 	Names func(r Reader, key string) []Name
 	// Read returns nil if there is no such object, or if its row cannot be decoded. An error fails whole lists.
 	Read func(r Reader, name Name) (*Entry, error)
-	// Write makes the change. Its Old is what Read finds in the transaction. It may run several times, and must not modify the objects.
+	// Write makes the change. Its Old is what Read finds in the transaction. It may run several times, and must not
+	// modify the objects.
 	Write func(tx *raftstore.Tx, c *Change) error
 }
 
@@ -63,9 +66,11 @@ type Change struct {
 	Old, New *Object
 	// Delete is set if the write is a DELETE.
 	Delete *metav1.DeleteOptions
-	// Remove means that the object goes now: it is being deleted, and nothing holds it any more. It is known only in the transaction.
+	// Remove means that the object goes now: it is being deleted, and nothing holds it any more. It is known only in
+	// the transaction.
 	Remove bool
-	// Result may be set by a view's Write, to save reading the object back. It returns what Read finds at the transaction's revision.
+	// Result may be set by a view's Write, to save reading the object back. It returns what Read finds at the
+	// transaction's revision.
 	Result func(Reader) *Entry
 
 	meta *metav1.ObjectMeta

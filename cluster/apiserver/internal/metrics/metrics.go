@@ -1,4 +1,5 @@
-// Package metrics serves the group metrics.k8s.io, which kubectl top reads. Nodes measure when they are asked, and nothing is stored.
+// Package metrics serves the group metrics.k8s.io, which kubectl top reads. Nodes measure when they are asked, and
+// nothing is stored.
 package metrics
 
 import (
@@ -28,7 +29,8 @@ var version = schema.GroupVersion{Group: "metrics.k8s.io", Version: "v1beta1"}
 
 const (
 	usageSchema      = `"usage":{"type":"object","additionalProperties":{"type":"string"}}`
-	containersSchema = `"containers":{"type":"array","items":{"type":"object","properties":{"name":{"type":"string"},` + usageSchema + `}}}`
+	containersSchema = `"containers":{"type":"array","items":{"type":"object","properties":{"name":{"type":"string"},` +
+		usageSchema + `}}}`
 )
 
 // Types returns PodMetrics and NodeMetrics.
@@ -41,7 +43,10 @@ func (s Sources) Types() []*kube.Type {
 func newType(kind, plural, property string) *kube.Type {
 	return &kube.Type{
 		GroupVersionKind: version.WithKind(kind), Plural: plural, ListKind: kind + "List",
-		Schema:    json.RawMessage(`{"type":"object","properties":{"timestamp":{"type":"string","format":"date-time"},"window":{"type":"string"},` + property + `}}`),
+		Schema: json.RawMessage(
+			`{"type":"object","properties":{"timestamp":{"type":"string","format":"date-time"},"window":{"type":"string"},` +
+				property + `}}`,
+		),
 		Normalize: func(*kube.Object) ([]string, error) { return nil, nil }, // none is ever written
 	}
 }
@@ -60,14 +65,23 @@ type container struct {
 }
 
 func (m measurement) entry(kind string, of *kube.Entry, window time.Duration) *kube.Entry {
-	m.APIVersion, m.Kind, m.Timestamp, m.Window.Duration = version.String(), kind, metav1.Now(), window.Round(time.Millisecond)
-	meta := &metav1.ObjectMeta{Namespace: of.Meta.Namespace, Name: of.Meta.Name, Labels: of.Meta.Labels, CreationTimestamp: m.Timestamp}
+	m.APIVersion = version.String()
+	m.Kind = kind
+	m.Timestamp = metav1.Now()
+	m.Window.Duration = window.Round(time.Millisecond)
+	meta := &metav1.ObjectMeta{
+		Namespace:         of.Meta.Namespace,
+		Name:              of.Meta.Name,
+		Labels:            of.Meta.Labels,
+		CreationTimestamp: m.Timestamp,
+	}
 	return kube.NewEntry(meta, 0, kube.Encode(m))
 }
 
 func quantitiesOf(u workload.Usage) corev1.ResourceList {
 	return corev1.ResourceList{
-		corev1.ResourceCPU: *resource.NewMilliQuantity(u.CPU, resource.DecimalSI), corev1.ResourceMemory: *resource.NewQuantity(u.Memory, resource.BinarySI),
+		corev1.ResourceCPU:    *resource.NewMilliQuantity(u.CPU, resource.DecimalSI),
+		corev1.ResourceMemory: *resource.NewQuantity(u.Memory, resource.BinarySI),
 	}
 }
 
@@ -88,7 +102,9 @@ func (s Sources) measurePods(ctx context.Context, q *kube.Request) (all []*kube.
 			return nil, err
 		}
 		if pod := kube.Typed[corev1.Pod](e); pod != nil && len(pod.Spec.Containers) > 0 {
-			all = append(all, measurement{Containers: []container{{pod.Spec.Containers[0].Name, quantitiesOf(u)}}}.entry("PodMetrics", e, u.Window))
+			all = append(all, measurement{
+				Containers: []container{{pod.Spec.Containers[0].Name, quantitiesOf(u)}},
+			}.entry("PodMetrics", e, u.Window))
 		}
 	}
 	return all, err
@@ -103,14 +119,19 @@ func (s Sources) measureNodes(ctx context.Context, q *kube.Request) (all []*kube
 	sums := map[string]workload.Usage{}
 	for _, u := range usage {
 		sum := sums[u.Node]
-		sums[u.Node] = workload.Usage{CPU: sum.CPU + u.CPU, Memory: sum.Memory + u.Memory, Window: max(sum.Window, u.Window)}
+		sums[u.Node] = workload.Usage{
+			CPU:    sum.CPU + u.CPU,
+			Memory: sum.Memory + u.Memory,
+			Window: max(sum.Window, u.Window),
+		}
 	}
 	isReady := func(c corev1.NodeCondition) bool {
 		return c.Type == corev1.NodeReady && c.Status == corev1.ConditionTrue
 	}
 	nodes, err := s.Store.List(ctx, s.Nodes.View, "")
 	for _, e := range nodes {
-		if (q.Name == "" || q.Name == e.Meta.Name) && slices.ContainsFunc(kube.Typed[corev1.Node](e).Status.Conditions, isReady) {
+		if (q.Name == "" || q.Name == e.Meta.Name) &&
+			slices.ContainsFunc(kube.Typed[corev1.Node](e).Status.Conditions, isReady) {
 			sum := sums[e.Meta.Name]
 			all = append(all, measurement{Usage: quantitiesOf(sum)}.entry("NodeMetrics", e, sum.Window))
 		}

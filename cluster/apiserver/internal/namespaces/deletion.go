@@ -18,7 +18,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// EmptyDeleted deletes what is in the namespaces that are being deleted, and then lets them go, until ctx ends or something fails.
+// EmptyDeleted deletes what is in the namespaces that are being deleted, and then lets them go, until ctx ends or
+// something fails.
 func (n *Namespaces) EmptyDeleted(ctx context.Context) error {
 	return n.registry.Repeat(ctx, func(ctx context.Context) ([]*kube.View, error) {
 		all, err := n.registry.List(ctx, n.t.View, "")
@@ -33,7 +34,9 @@ func (n *Namespaces) EmptyDeleted(ctx context.Context) error {
 		}
 		var stages [stageCount][]*kube.Type
 		for _, t := range catalog {
-			if t.Namespaced && t.View != nil && !slices.ContainsFunc(views, func(v *kube.View) bool { return v.Name == t.View.Name }) {
+			if t.Namespaced && t.View != nil && !slices.ContainsFunc(views, func(v *kube.View) bool {
+				return v.Name == t.View.Name
+			}) {
 				views, stages[stageOf(t)] = append(views, t.View), append(stages[stageOf(t)], t)
 			}
 		}
@@ -50,7 +53,9 @@ const (
 )
 
 func stageOf(t *kube.Type) int {
-	isApplications := slices.ContainsFunc(t.View.Prefixes, func(prefix string) bool { return !strings.HasPrefix(prefix, workload.Prefix) })
+	isApplications := slices.ContainsFunc(t.View.Prefixes, func(prefix string) bool {
+		return !strings.HasPrefix(prefix, workload.Prefix)
+	})
 	switch {
 	case t.Group == "apps", t.Group == "batch", t.Group == "" && t.Kind == "ReplicationController", isApplications:
 		return ownersOfPods
@@ -83,14 +88,16 @@ func (n *Namespaces) emptyNamespace(ctx context.Context, namespace *kube.Entry, 
 	}
 	_, err := n.registry.Update(ctx, n.t, kube.NameOf(namespace.Meta), opts, func(o *kube.Object) error {
 		ns := kube.As[corev1.Namespace](o)
-		ns.UID, ns.Spec.Finalizers = namespace.Meta.UID, slices.DeleteFunc(ns.Spec.Finalizers, func(f corev1.FinalizerName) bool { return f == corev1.FinalizerKubernetes })
+		ns.UID, ns.Spec.Finalizers = namespace.Meta.UID, slices.DeleteFunc(ns.Spec.Finalizers,
+			func(f corev1.FinalizerName) bool { return f == corev1.FinalizerKubernetes })
 		failures := map[string]bool{}
 		if failure != nil {
 			failures[failure.Error()] = true
 		}
 		setCondition(ns, corev1.NamespaceDeletionContentFailure, "ContentDeletionFailed", "ContentDeleted", failures)
 		setCondition(ns, corev1.NamespaceContentRemaining, "SomeResourcesRemain", "ContentRemoved", left.resources)
-		setCondition(ns, corev1.NamespaceFinalizersRemaining, "SomeFinalizersRemain", "ContentHasNoFinalizers", left.finalizers)
+		setCondition(ns, corev1.NamespaceFinalizersRemaining, "SomeFinalizersRemain",
+			"ContentHasNoFinalizers", left.finalizers)
 		*o = *kube.From(ns)
 		return nil
 	})
@@ -104,14 +111,17 @@ func (n *Namespaces) deleteAll(ctx context.Context, namespace *kube.Entry, t *ku
 		return err
 	}
 	// A leader that has stalled may have listed what is in a new namespace of that name.
-	if now, err := n.registry.Read(ctx, n.t.View, kube.NameOf(namespace.Meta)); now == nil || now.Meta.UID != namespace.Meta.UID {
+	if now, err := n.registry.Read(ctx, n.t.View, kube.NameOf(namespace.Meta)); now == nil ||
+		now.Meta.UID != namespace.Meta.UID {
 		return err
 	}
 	return registry.ForEach(all, func(e *kube.Entry) (err error) {
 		isGone, owner := false, cmp.Or(metav1.GetControllerOfNoCopy(e.Meta), &metav1.OwnerReference{})
-		wouldReturn := stageOf(t) == pods && schema.FromAPIVersionAndKind(owner.APIVersion, owner.Kind) == kube.UnservedOwner
+		wouldReturn := stageOf(t) == pods &&
+			schema.FromAPIVersionAndKind(owner.APIVersion, owner.Kind) == kube.UnservedOwner
 		if e.Meta.DeletionTimestamp == nil && !wouldReturn {
-			_, isGone, err = n.registry.Delete(ctx, t, kube.NameOf(e.Meta), kube.Options{}, *metav1.NewPreconditionDeleteOptions(string(e.Meta.UID)))
+			_, isGone, err = n.registry.Delete(ctx, t, kube.NameOf(e.Meta), kube.Options{},
+				*metav1.NewPreconditionDeleteOptions(string(e.Meta.UID)))
 		}
 		if !isGone {
 			left.mu.Lock()
@@ -125,10 +135,19 @@ func (n *Namespaces) deleteAll(ctx context.Context, namespace *kube.Entry, t *ku
 	})
 }
 
-func setCondition(ns *corev1.Namespace, kind corev1.NamespaceConditionType, ifAny, ifNone string, causes map[string]bool) {
-	c := corev1.NamespaceCondition{Type: kind, Status: corev1.ConditionFalse, Reason: ifNone, LastTransitionTime: metav1.Now()}
+func setCondition(
+	ns *corev1.Namespace, kind corev1.NamespaceConditionType, ifAny, ifNone string, causes map[string]bool,
+) {
+	c := corev1.NamespaceCondition{
+		Type:               kind,
+		Status:             corev1.ConditionFalse,
+		Reason:             ifNone,
+		LastTransitionTime: metav1.Now(),
+	}
 	if len(causes) > 0 {
-		c.Status, c.Reason, c.Message = corev1.ConditionTrue, ifAny, fmt.Sprintf("%.1000s", strings.Join(slices.Sorted(maps.Keys(causes)), ", "))
+		c.Status = corev1.ConditionTrue
+		c.Reason = ifAny
+		c.Message = fmt.Sprintf("%.1000s", strings.Join(slices.Sorted(maps.Keys(causes)), ", "))
 	}
 	all := &ns.Status.Conditions
 	if i := slices.IndexFunc(*all, func(old corev1.NamespaceCondition) bool { return old.Type == kind }); i < 0 {

@@ -1,4 +1,5 @@
-// Package namespaces has their life: the default ones, those that rows from Go imply, and their deletion with all that is in them.
+// Package namespaces has their life: the default ones, those that rows from Go imply, and their deletion with all that
+// is in them.
 package namespaces
 
 import (
@@ -32,12 +33,15 @@ type Namespaces struct {
 
 const maxActive = 10_000
 
-var permanent = []string{metav1.NamespaceDefault, metav1.NamespaceSystem, metav1.NamespacePublic, corev1.NamespaceNodeLease}
+var permanent = []string{
+	metav1.NamespaceDefault, metav1.NamespaceSystem, metav1.NamespacePublic, corev1.NamespaceNodeLease,
+}
 
 // Install adds the rules of namespaces to their type, and to the admission of all others.
 func Install(r *registry.Registry, t *kube.Type) *Namespaces {
 	n := &Namespaces{registry: r, t: t, active: map[string]raftstore.Revision{}}
-	t.Prepare, t.IsHeld = prepareNamespace, func(o *kube.Object) bool { return len(kube.Field[[]any](o, "spec", "finalizers")) > 0 }
+	t.Prepare = prepareNamespace
+	t.IsHeld = func(o *kube.Object) bool { return len(kube.Field[[]any](o, "spec", "finalizers")) > 0 }
 	t.Subresources["finalize"] = &kube.Subresource{Paths: [][]string{{"spec", "finalizers"}}}
 	r.InTransaction = append(r.InTransaction, n.admitChange)
 	return n
@@ -80,8 +84,11 @@ func (n *Namespaces) admitChange(tx *raftstore.Tx, c *kube.Change) error {
 	case e == nil:
 		return apierrors.NewNotFound(n.t.GroupResource(), name)
 	case e.Meta.DeletionTimestamp != nil:
-		refusal := apierrors.NewForbidden(c.Type.GroupResource(), c.Name.Name, fmt.Errorf("unable to create new content in namespace %s because it is being terminated", name))
-		refusal.ErrStatus.Details.Causes = []metav1.StatusCause{{Type: corev1.NamespaceTerminatingCause, Field: "metadata.namespace"}}
+		refusal := apierrors.NewForbidden(c.Type.GroupResource(), c.Name.Name,
+			fmt.Errorf("unable to create new content in namespace %s because it is being terminated", name))
+		refusal.ErrStatus.Details.Causes = []metav1.StatusCause{
+			{Type: corev1.NamespaceTerminatingCause, Field: "metadata.namespace"},
+		}
 		return refusal
 	case len(n.active) == maxActive:
 		clear(n.active)
@@ -105,15 +112,17 @@ func (n *Namespaces) createMissing(ctx context.Context, names []string) error {
 		}
 	}
 	return registry.ForEach(wanted, func(e *kube.Entry) error {
-		if _, err := n.registry.Create(ctx, n.t, e.Object()); !apierrors.IsAlreadyExists(err) && !apierrors.IsInvalid(err) { // a key from Go may be any text
+		_, err := n.registry.Create(ctx, n.t, e.Object())
+		if !apierrors.IsAlreadyExists(err) && !apierrors.IsInvalid(err) {
+			// A key from Go may be any text.
 			return err
 		}
 		return nil
 	})
 }
 
-// CreateImplied gives a Namespace to the rows that were put without one, until ctx ends or something fails. namespace/name follows each
-// of the prefixes.
+// CreateImplied gives a Namespace to the rows that were put without one, until ctx ends or something fails.
+// namespace/name follows each of the prefixes.
 func (n *Namespaces) CreateImplied(ctx context.Context, store *raftstore.Store, prefixes []string) error {
 	views := []*kube.View{n.t.View, {Name: "rows in namespaces", Prefixes: prefixes}}
 	return n.registry.Repeat(ctx, func(ctx context.Context) ([]*kube.View, error) {

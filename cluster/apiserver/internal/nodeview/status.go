@@ -14,7 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// describeStatus shows what a client has written: all of it until the cluster has news, and then the conditions of its own.
+// describeStatus shows what a client has written: all of it until the cluster has news, and then the conditions of its
+// own.
 func (s *stored) describeStatus(n scheduler.Node) corev1.NodeStatus {
 	own := &s.info.Status
 	out := corev1.NodeStatus{Conditions: describeConditions(own)}
@@ -24,21 +25,27 @@ func (s *stored) describeStatus(n scheduler.Node) corev1.NodeStatus {
 	out.Addresses = append(out.Addresses, corev1.NodeAddress{Type: corev1.NodeHostName, Address: n.Name})
 	if own.State != "" {
 		out.NodeInfo = corev1.NodeSystemInfo{
-			MachineID: own.ID, KubeletVersion: kube.Release, OperatingSystem: own.Labels[corev1.LabelOSStable], Architecture: own.Labels[corev1.LabelArchStable],
+			MachineID:       own.ID,
+			KubeletVersion:  kube.Release,
+			OperatingSystem: own.Labels[corev1.LabelOSStable],
+			Architecture:    own.Labels[corev1.LabelArchStable],
 		}
 	}
 	if client := s.written.Status; client != nil && s.written.StatusOf == markStatus(&s.info) {
 		out = *client
 	} else if client != nil {
 		for _, c := range client.Conditions {
-			if c.Reason != reasonTrouble && !slices.ContainsFunc(out.Conditions, func(other corev1.NodeCondition) bool { return other.Type == c.Type }) {
+			if c.Reason != reasonTrouble && !slices.ContainsFunc(out.Conditions, func(other corev1.NodeCondition) bool {
+				return other.Type == c.Type
+			}) {
 				out.Conditions = append(out.Conditions, c)
 			}
 		}
 	}
 	out.Capacity = corev1.ResourceList{}
 	for name, amount := range n.Allocatable {
-		out.Capacity[corev1.ResourceName(name)], _ = resource.ParseQuantity(scheduler.FormatQuantity(name, amount)) // it is one
+		// It is one.
+		out.Capacity[corev1.ResourceName(name)], _ = resource.ParseQuantity(scheduler.FormatQuantity(name, amount))
 	}
 	out.Allocatable = out.Capacity
 	return out

@@ -22,7 +22,13 @@ type view struct{ nodes *table.Table[state.NodeInfo] }
 // New returns the view of a table.
 func New(nodes *table.Table[state.NodeInfo]) *kube.View {
 	v, prefixes := view{nodes}, []string{nodes.Prefix(), storage.SidePrefix + nodes.Prefix()}
-	return &kube.View{Name: nodes.Prefix(), Prefixes: prefixes, Names: storage.NamesBelow(prefixes...), Read: v.readEntry, Write: v.writeChange}
+	return &kube.View{
+		Name:     nodes.Prefix(),
+		Prefixes: prefixes,
+		Names:    storage.NamesBelow(prefixes...),
+		Read:     v.readEntry,
+		Write:    v.writeChange,
+	}
 }
 
 // written is the Rest of a node's side row.
@@ -58,7 +64,8 @@ func (v view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 		return nil, nil
 	}
 	meta, spec, n := s.side.Metadata, s.written.Spec, s.info.ForScheduler()
-	meta.Labels, meta.CreationTimestamp.Time = n.Labels, cmp.Or(meta.CreationTimestamp.Time, s.info.Status.Joined, s.info.Status.Since)
+	meta.Labels, meta.CreationTimestamp.Time =
+		n.Labels, cmp.Or(meta.CreationTimestamp.Time, s.info.Status.Joined, s.info.Status.Since)
 	spec.Unschedulable, spec.Taints = n.Unschedulable, describeTaints(&s.info)
 	if len(s.info.Status.Prefixes) > 0 {
 		spec.PodCIDR, spec.PodCIDRs = s.info.Status.Prefixes[0].String(), nil

@@ -22,7 +22,10 @@ func (v view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	name, now := c.Name.Name, s.info.Status.State
 	switch {
 	case (c.Delete != nil || c.Remove) && now != "" && now != state.Lost:
-		return c.Forbid("it is %s, and may still run pods: stop it and wait until it is Lost, or use Node.Leave or Node.Forget", now)
+		return c.Forbid(
+			"it is %s, and may still run pods: stop it and wait until it is Lost, or use Node.Leave or Node.Forget",
+			now,
+		)
 	case c.Remove:
 		tx.Delete(storage.SidePrefix + v.nodes.Prefix() + name)
 		if now != "" {
@@ -53,7 +56,8 @@ func (v view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 		e.putLabels(i)
 		e.putTaints(i)
 		e.putCordon(i)
-		return cmp.Or(e.putResources(i, "capacity", old.Status.Capacity, node.Status.Capacity), e.putResources(i, "allocatable", old.Status.Allocatable, node.Status.Allocatable))
+		return cmp.Or(e.putResources(i, "capacity", old.Status.Capacity, node.Status.Capacity),
+			e.putResources(i, "allocatable", old.Status.Allocatable, node.Status.Allocatable))
 	})
 }
 
@@ -87,14 +91,24 @@ func (e edit) putTaints(i *state.NodeInfo) {
 	before := i.Taints
 	i.Taints = nil
 	for _, t := range describeTaints(i) {
-		if hasTaint(e.old.Spec.Taints, t) && !hasTaint(e.node.Spec.Taints, t) && t.Key != corev1.TaintNodeUnschedulable {
+		if hasTaint(e.old.Spec.Taints, t) && !hasTaint(e.node.Spec.Taints, t) &&
+			t.Key != corev1.TaintNodeUnschedulable {
 			e.warnOfOwn("the taint " + t.Key)
 		}
 	}
 	for _, t := range e.node.Spec.Taints {
-		taint := scheduler.Taint{Key: t.Key, Value: t.Value, Effect: scheduler.Effect(t.Effect), Added: cmp.Or(t.TimeAdded, &metav1.Time{}).UTC()}
-		wasOperators := slices.ContainsFunc(before, func(o scheduler.Taint) bool { return o.Key == taint.Key && o.Effect == taint.Effect })
-		wasShown := slices.ContainsFunc(e.old.Spec.Taints, func(o corev1.Taint) bool { return o.MatchTaint(&t) && o.Value == t.Value })
+		taint := scheduler.Taint{
+			Key:    t.Key,
+			Value:  t.Value,
+			Effect: scheduler.Effect(t.Effect),
+			Added:  cmp.Or(t.TimeAdded, &metav1.Time{}).UTC(),
+		}
+		wasOperators := slices.ContainsFunc(before, func(o scheduler.Taint) bool {
+			return o.Key == taint.Key && o.Effect == taint.Effect
+		})
+		wasShown := slices.ContainsFunc(e.old.Spec.Taints, func(o corev1.Taint) bool {
+			return o.MatchTaint(&t) && o.Value == t.Value
+		})
 		if wasOperators || !wasShown && !followsFromState(t) {
 			i.Taints = append(i.Taints, taint)
 		}
@@ -104,7 +118,8 @@ func (e edit) putTaints(i *state.NodeInfo) {
 // followsFromState is true of the taints that a client with an outdated list must not make lasting.
 func followsFromState(t corev1.Taint) bool {
 	return t.Effect == corev1.TaintEffectNoSchedule && slices.Contains([]string{
-		corev1.TaintNodeUnschedulable, corev1.TaintNodeNotReady, corev1.TaintNodeUnreachable, corev1.TaintNodeDiskPressure, corev1.TaintNodeMemoryPressure,
+		corev1.TaintNodeUnschedulable, corev1.TaintNodeNotReady, corev1.TaintNodeUnreachable,
+		corev1.TaintNodeDiskPressure, corev1.TaintNodeMemoryPressure,
 	}, t.Key)
 }
 
@@ -136,7 +151,11 @@ func (e edit) putResources(i *state.NodeInfo, member string, before, after corev
 		amount, err := scheduler.ParseQuantity(string(name), quantity.String())
 		i.Resources[string(name)] = amount
 		if err != nil {
-			return &clusterparts.FieldError{Object: "Node " + i.Name, Path: fmt.Sprintf("status.%s[%s]", member, name), Reason: err.Error()}
+			return &clusterparts.FieldError{
+				Object: "Node " + i.Name,
+				Path:   fmt.Sprintf("status.%s[%s]", member, name),
+				Reason: err.Error(),
+			}
 		}
 	}
 	return nil

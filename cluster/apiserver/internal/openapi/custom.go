@@ -54,8 +54,18 @@ func (m *models) adaptSchema(s *spec.Schema, isRoot bool) {
 
 // reduceToV2 drops what v2 cannot say. Clients validate with the rest, so it must permit all that the whole does.
 func reduceToV2(s *spec.Schema) {
-	s.AllOf, s.AnyOf, s.OneOf, s.Not, s.Default, s.ExternalDocs, s.ExtraProps, s.ID, s.Schema = nil, nil, nil, nil, nil, nil, nil, "", ""
-	s.Required = slices.DeleteFunc(s.Required, func(name string) bool { return s.Properties[name].Nullable || s.Properties[name].Default != nil })
+	s.AllOf = nil
+	s.AnyOf = nil
+	s.OneOf = nil
+	s.Not = nil
+	s.Default = nil
+	s.ExternalDocs = nil
+	s.ExtraProps = nil
+	s.ID = ""
+	s.Schema = ""
+	s.Required = slices.DeleteFunc(s.Required, func(name string) bool {
+		return s.Properties[name].Nullable || s.Properties[name].Default != nil
+	})
 	if s.Nullable || s.Extensions[keepsUnknownExtension] == true {
 		s.Nullable, s.Type, s.Items, s.Properties = false, nil, nil, nil
 	}

@@ -1,5 +1,6 @@
-// Package openapi describes the served kinds: to clients, in OpenAPI v2 and v3, and to server-side apply. Schemas of built-in kinds come
-// from their Go types, so they fit whichever k8s.io/api is linked. Nothing is built before it is asked for.
+// Package openapi describes the served kinds: to clients, in OpenAPI v2 and v3, and to server-side apply. Schemas of
+// built-in kinds come from their Go types, so they fit whichever k8s.io/api is linked. Nothing is built before it is
+// asked for.
 package openapi
 
 import (
@@ -98,8 +99,8 @@ var structures sync.Map // of built-in kinds, by schema.GroupVersionKind
 
 type structureKey struct{}
 
-// Structure tells server-side apply how the lists and maps of a type merge, by its New or else its Schema. That of a built-in kind is
-// worked out once in a process. It is safe for concurrent use.
+// Structure tells server-side apply how the lists and maps of a type merge, by its New or else its Schema. That of a
+// built-in kind is worked out once in a process. It is safe for concurrent use.
 func Structure(t *kube.Type) (managedfields.TypeConverter, error) {
 	memo, key := &t.Memo, any(structureKey{})
 	if t.New != nil {

@@ -117,14 +117,19 @@ func (d description) addOperation(path, verb string, t *kube.Type, model string)
 	if how.method != "delete" { // that answers with a Status, or with what it has deleted
 		d.setContent(response, model, objectMedia)
 	}
-	operation := object{kindExtension: kindValue(t.GroupVersionKind), "x-kubernetes-action": how.action, "responses": object{strconv.Itoa(how.code): response}}
+	operation := object{
+		kindExtension:         kindValue(t.GroupVersionKind),
+		"x-kubernetes-action": how.action,
+		"responses":           object{strconv.Itoa(how.code): response},
+	}
 	if model, media := d.bodyOf(how.method, t, model); media != nil {
 		body := object{"required": how.method != "delete"}
 		d.setContent(body, model, media)
 		if d.dialect == forV3 {
 			operation["requestBody"] = body
 		} else {
-			body["name"], body["in"], operation["consumes"], parameters = "body", "body", media, append(parameters, body)
+			body["name"], body["in"], operation["consumes"], parameters =
+				"body", "body", media, append(parameters, body)
 		}
 	}
 	operation["parameters"] = parameters

@@ -13,8 +13,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 )
 
-// toProtobuf converts a document of v2. gnostic would parse it as YAML, which refuses some characters and long keys: one custom
-// resource with those would take the document from all clients.
+// toProtobuf converts a document of v2. gnostic would parse it as YAML, which refuses some characters and long keys:
+// one custom resource with those would take the document from all clients.
 func toProtobuf(data []byte) ([]byte, error) {
 	tree, err := kube.Decode(data)
 	if err != nil {

@@ -17,7 +17,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin"
 )
 
-var published = flag.String("published", "", "api/openapi-spec/v3 in the source of Kubernetes, of the version of k8s.io/api")
+var published = flag.String("published", "",
+	"api/openapi-spec/v3 in the source of Kubernetes, of the version of k8s.io/api")
 
 func readSchemas(t *testing.T, data []byte, err error) map[string]spec.Schema {
 	var document struct {
@@ -31,7 +32,8 @@ func readSchemas(t *testing.T, data []byte, err error) map[string]spec.Schema {
 
 // shapeOf is all that decides how a value is decoded and merged, without the members of a struct.
 func shapeOf(s spec.Schema, all map[string]spec.Schema) string {
-	shape := fmt.Sprintln(s.Type, s.Format, targetOf(s), len(s.OneOf), slices.Sorted(maps.Keys(s.Properties)), s.Extensions[mapTypeExtension],
+	shape := fmt.Sprintln(s.Type, s.Format, targetOf(s), len(s.OneOf), slices.Sorted(maps.Keys(s.Properties)),
+		s.Extensions[mapTypeExtension],
 		s.Extensions["x-kubernetes-patch-strategy"], s.Extensions["x-kubernetes-patch-merge-key"])
 	if s.AdditionalProperties != nil {
 		shape += shapeOf(*s.AdditionalProperties.Schema, all)

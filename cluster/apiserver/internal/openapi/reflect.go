@@ -69,7 +69,8 @@ func (m *models) addStruct(t reflect.Type) string {
 }
 
 func (m *models) descriptionsOf(t reflect.Type) map[string]string {
-	if described, ok := reflect.New(t).Interface().(interface{ SwaggerDoc() map[string]string }); ok && m.dialect != forApply {
+	described, ok := reflect.New(t).Interface().(interface{ SwaggerDoc() map[string]string })
+	if ok && m.dialect != forApply {
 		return described.SwaggerDoc()
 	}
 	return nil
@@ -91,7 +92,8 @@ func (m *models) addMembers(s *spec.Schema, t reflect.Type) {
 		if name == "" || name == "-" {
 			continue
 		}
-		member, isAlwaysThere := m.schemaOf(f.Type).WithDescription(descriptions[name]), !strings.Contains(options, "omit")
+		member := m.schemaOf(f.Type).WithDescription(descriptions[name])
+		isAlwaysThere := !strings.Contains(options, "omit")
 		addMergeRules(member, f.Tag, prefix+name)
 		if m.dialect != forV2 {
 			member.Default = keyDefaults[prefix+name]
@@ -111,7 +113,11 @@ var zeroValues = map[reflect.Kind]any{reflect.String: "", reflect.Int32: 0, refl
 // addMergeRules takes those of strategic merge patches for server-side apply too, unless the markers have others.
 func addMergeRules(s *spec.Schema, tag reflect.StructTag, marker string) {
 	strategy, key, merging := tag.Get("patchStrategy"), tag.Get("patchMergeKey"), "atomic"
-	for extension, value := range map[string]string{"x-kubernetes-patch-strategy": strategy, "x-kubernetes-patch-merge-key": key, mapTypeExtension: mapTypes[marker]} {
+	for extension, value := range map[string]string{
+		"x-kubernetes-patch-strategy":  strategy,
+		"x-kubernetes-patch-merge-key": key,
+		mapTypeExtension:               mapTypes[marker],
+	} {
 		if value != "" {
 			s.AddExtension(extension, value)
 		}

@@ -70,7 +70,12 @@ func (s *Server) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request) 
 		return err
 	}
 	// The hash in the URL knows nothing of the linked Go types, so clients have to ask whether their copy is good.
-	maps.Copy(w.Header(), http.Header{"Content-Type": {media}, "Etag": {answer.etag}, "Vary": {"Accept"}, "Cache-Control": {"no-cache, private"}})
+	maps.Copy(w.Header(), http.Header{
+		"Content-Type":  {media},
+		"Etag":          {answer.etag},
+		"Vary":          {"Accept"},
+		"Cache-Control": {"no-cache, private"},
+	})
 	http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(answer.data))
 	return nil
 }
@@ -95,7 +100,8 @@ func fingerprintOf(catalog kube.Catalog) string {
 	for _, t := range catalog {
 		sum, isKnown := t.Memo.Load(fingerprintKey{})
 		if !isKnown {
-			sum = sha256.Sum256(fmt.Appendln(slices.Clip(t.Schema), kube.Release, t.GroupVersionKind, t.ListKind, t.Plural, t.Namespaced, slices.Sorted(maps.Keys(t.Subresources))))
+			sum = sha256.Sum256(fmt.Appendln(slices.Clip(t.Schema), kube.Release, t.GroupVersionKind, t.ListKind,
+				t.Plural, t.Namespaced, slices.Sorted(maps.Keys(t.Subresources))))
 			t.Memo.Store(fingerprintKey{}, sum)
 		}
 		fmt.Fprintf(all, "%x", sum)
@@ -143,7 +149,18 @@ func encodeDocument(catalog kube.Catalog, in dialect) ([]byte, error) {
 	}
 	info := object{"title": "clusterparts", "version": kube.Release}
 	if in == forV2 {
-		return json.Marshal(object{"swagger": "2.0", "info": info, "produces": objectMedia, "paths": d.paths, "definitions": d.schemas})
+		return json.Marshal(object{
+			"swagger":     "2.0",
+			"info":        info,
+			"produces":    objectMedia,
+			"paths":       d.paths,
+			"definitions": d.schemas,
+		})
 	}
-	return json.Marshal(object{"openapi": "3.0.0", "info": info, "paths": d.paths, "components": object{"schemas": d.schemas}})
+	return json.Marshal(object{
+		"openapi":    "3.0.0",
+		"info":       info,
+		"paths":      d.paths,
+		"components": object{"schemas": d.schemas},
+	})
 }

@@ -1,5 +1,5 @@
-// Package pki has the keys of the API: an authority for the certificates of servers and users, and a key for tokens. The authority is not
-// that of the nodes, whose certificates also open the store.
+// Package pki has the keys of the API: an authority for the certificates of servers and users, and a key for tokens.
+// The authority is not that of the nodes, whose certificates also open the store.
 package pki
 
 import (
@@ -48,7 +48,8 @@ func generateKey() (*ecdsa.PrivateKey, []byte, error) {
 	return key, der, err
 }
 
-// generateAuthority gives it no end (RFC 5280, 4.1.2.5), which would shut out all clients on a day that nobody remembers.
+// generateAuthority gives it no end (RFC 5280, 4.1.2.5), which would shut out all clients on a day that nobody
+// remembers.
 func generateAuthority() ([]byte, error) {
 	key, der, err := generateKey()
 	_, tokenKey, tokenErr := generateKey()
@@ -56,8 +57,13 @@ func generateAuthority() ([]byte, error) {
 		return nil, err
 	}
 	own := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "clusterparts-api"}, NotBefore: time.Unix(0, 0), NotAfter: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC),
-		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
+		Subject:               pkix.Name{CommonName: "clusterparts-api"},
+		NotBefore:             time.Unix(0, 0),
+		NotAfter:              time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC),
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		MaxPathLenZero:        true,
+		KeyUsage:              x509.KeyUsageCertSign,
 	}
 	cert, err := x509.CreateCertificate(rand.Reader, own, own, key.Public(), key)
 	if err != nil {

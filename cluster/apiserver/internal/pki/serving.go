@@ -19,7 +19,8 @@ const servingTTL = 30 * 24 * time.Hour
 type serving struct {
 	keys  *Keys
 	hosts func(context.Context) []string
-	// file has the last certificate with its key. After a restart the replica may lack the authority until there is a majority.
+	// file has the last certificate with its key. After a restart the replica may lack the authority until there is a
+	// majority.
 	file string
 	// standIn lets probes through while the server has no authority. Nobody trusts it.
 	standIn func() (*Authority, error)
@@ -33,8 +34,9 @@ type issued struct {
 	config *tls.Config
 }
 
-// ServerTLS returns a configuration whose certificate is made anew, in a handshake, once a third of its life is over or the authority or
-// the hosts have changed. It asks for a client's certificate, and leaves its verification to the handler.
+// ServerTLS returns a configuration whose certificate is made anew, in a handshake, once a third of its life is over or
+// the authority or the hosts have changed. It asks for a client's certificate, and leaves its verification to the
+// handler.
 func (k *Keys) ServerTLS(file string, hosts func(context.Context) []string) *tls.Config {
 	s := &serving{keys: k, file: file, hosts: hosts, standIn: sync.OnceValues(func() (*Authority, error) {
 		data, err := generateAuthority()
@@ -70,10 +72,14 @@ func newServerConfig(pair tls.Certificate, clients *x509.CertPool) *tls.Config {
 
 func (s *serving) ensureCertificate(a *Authority, hosts []string, saveAs string) (*tls.Config, error) {
 	last := s.last.Load()
-	if last != nil && last.by == a && slices.Equal(last.hosts, hosts) && time.Since(last.at) >= 0 && time.Since(last.at) < servingTTL/3 {
+	if last != nil && last.by == a && slices.Equal(last.hosts, hosts) && time.Since(last.at) >= 0 &&
+		time.Since(last.at) < servingTTL/3 {
 		return last.config, nil
 	}
-	template := x509.Certificate{Subject: pkix.Name{CommonName: "apiserver"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}
+	template := x509.Certificate{
+		Subject:     pkix.Name{CommonName: "apiserver"},
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+	}
 	for _, host := range slices.Compact(slices.Sorted(slices.Values(hosts))) {
 		if addr, err := netip.ParseAddr(host); err == nil {
 			template.IPAddresses = append(template.IPAddresses, addr.AsSlice())
@@ -87,7 +93,8 @@ func (s *serving) ensureCertificate(a *Authority, hosts []string, saveAs string)
 		return nil, err
 	}
 	if saveAs != "" {
-		_ = os.WriteFile(saveAs, slices.Concat(cert, key), 0o600) // without it, or with half of it, there is the stand-in
+		// Without it, or with half of it, there is the stand-in.
+		_ = os.WriteFile(saveAs, slices.Concat(cert, key), 0o600)
 	}
 	config := newServerConfig(pair, a.Pool)
 	s.last.Store(&issued{a, hosts, time.Now().Round(0), config})

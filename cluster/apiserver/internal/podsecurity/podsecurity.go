@@ -1,4 +1,5 @@
-// Package podsecurity holds pods to the Pod Security Standards that the labels of their namespace ask for. The checks are Kubernetes' own.
+// Package podsecurity holds pods to the Pod Security Standards that the labels of their namespace ask for. The checks
+// are Kubernetes' own.
 package podsecurity
 
 import (
@@ -32,24 +33,28 @@ type admission struct {
 // Install adds it to admission.
 func Install(r *registry.Registry, catalog kube.Catalog) {
 	a := admission{r, catalog, catalog.Kind("", "Namespace")}
-	r.Validate, r.InTransaction = append(r.Validate, a.checkLabels), append(r.InTransaction, a.checkPod, a.warnOfRuntime)
+	r.Validate, r.InTransaction =
+		append(r.Validate, a.checkLabels), append(r.InTransaction, a.checkPod, a.warnOfRuntime)
 }
 
 var (
 	privileged    = api.LevelVersion{Level: api.LevelPrivileged, Version: api.LatestVersion()}
 	defaultPolicy = api.Policy{Enforce: privileged, Audit: privileged, Warn: privileged}
-	evaluator     = sync.OnceValues(func() (policy.Evaluator, error) { return policy.NewEvaluator(policy.DefaultChecks(), nil) })
+	evaluator     = sync.OnceValues(func() (policy.Evaluator, error) {
+		return policy.NewEvaluator(policy.DefaultChecks(), nil)
+	})
 )
 
-// checkPod is in the transaction, so it sees a label that another server has just written. Kubernetes only warns of a set, and then refuses
-// its pods. Here those pass no admission, so the set is refused.
+// checkPod is in the transaction, so it sees a label that another server has just written. Kubernetes only warns of a
+// set, and then refuses its pods. Here those pass no admission, so the set is refused.
 func (a admission) checkPod(tx *raftstore.Tx, c *kube.Change) error {
 	path, hasPod := c.Type.PodPath()
 	if !hasPod || c.Delete != nil || c.Subresource == "status" {
 		return nil
 	}
 	r := kube.TxReader{Tx: tx}
-	if row, _ := r.Get(schema.Namespaces + c.Name.Namespace); !bytes.Contains(row.Value, []byte("pod-security.kubernetes.io")) {
+	row, _ := r.Get(schema.Namespaces + c.Name.Namespace)
+	if !bytes.Contains(row.Value, []byte("pod-security.kubernetes.io")) {
 		return nil // most have no such label, and need not be decoded
 	}
 	namespace, err := a.namespaces.View.Read(r, kube.Name{Name: c.Name.Namespace})
@@ -58,7 +63,8 @@ func (a admission) checkPod(tx *raftstore.Tx, c *kube.Change) error {
 	} else if namespace == nil {
 		return c.Forbid("the labels of its namespace cannot be read")
 	}
-	levels, _ := api.PolicyToEvaluate(namespace.Meta.Labels, defaultPolicy) // a wrong label from Go enforces "restricted"
+	// A wrong label from Go enforces "restricted"
+	levels, _ := api.PolicyToEvaluate(namespace.Meta.Labels, defaultPolicy)
 	pod := podAt(c.New, path)
 	violation := evaluatePod(levels.Enforce, pod)
 	if violation != nil && runsSomethingNew(c, path) {
@@ -73,7 +79,8 @@ func (a admission) checkPod(tx *raftstore.Tx, c *kube.Change) error {
 	return nil
 }
 
-// runsSomethingNew is false for what it takes to wind up an object from before the label: its metadata, its replicas, its deadline.
+// runsSomethingNew is false for what it takes to wind up an object from before the label: its metadata, its replicas,
+// its deadline.
 func runsSomethingNew(c *kube.Change, path []string) bool {
 	differs := func(path ...string) bool {
 		return !reflect.DeepEqual(kube.Field[any](c.Old, path...), kube.Field[any](c.New, path...))
@@ -86,7 +93,8 @@ func runsSomethingNew(c *kube.Change, path []string) bool {
 
 func podAt(o *kube.Object, path []string) *corev1.PodTemplateSpec {
 	pod := kube.As[corev1.PodTemplateSpec](&kube.Object{Object: kube.Field[map[string]any](o, path...)})
-	pod.Spec.OS, pod.Spec.HostUsers = nil, nil // the checks go easy on Windows and on user namespaces, which a pod does not get by asking
+	// The checks go easy on Windows and on user namespaces, which a pod does not get by asking.
+	pod.Spec.OS, pod.Spec.HostUsers = nil, nil
 	return pod
 }
 
@@ -97,8 +105,13 @@ func evaluatePod(level api.LevelVersion, pod *corev1.PodTemplateSpec) error {
 		return err
 	}
 	results := checks.EvaluatePod(level, &pod.ObjectMeta, &pod.Spec)
-	if level.Level != api.LevelPrivileged && slices.ContainsFunc(pod.Spec.Containers, func(c corev1.Container) bool { return c.Image == "" }) {
-		results = append(results, policy.CheckResult{ForbiddenReason: "no image", ForbiddenDetail: "without one it would not run in a container"})
+	if level.Level != api.LevelPrivileged && slices.ContainsFunc(pod.Spec.Containers, func(c corev1.Container) bool {
+		return c.Image == ""
+	}) {
+		results = append(results, policy.CheckResult{
+			ForbiddenReason: "no image",
+			ForbiddenDetail: "without one it would not run in a container",
+		})
 	}
 	if result := policy.AggregateCheckResults(results); !result.Allowed {
 		return fmt.Errorf("PodSecurity %q: %.4000s", level, result.ForbiddenDetail())
@@ -149,7 +162,10 @@ func (a admission) warnOfExisting(ctx context.Context, c *kube.Change, level api
 				named[owner] = true
 				c.Warnings.Addf("%s %s goes on running, and violates %v", t.Kind, e.Meta.Name, err)
 			} else if t.Kind == "Deployment" && kube.Field[bool](e.Object(), "spec", "paused") {
-				c.Warnings.Addf("Deployment %s is paused, and may make pods of an earlier template, which is not checked", e.Meta.Name)
+				c.Warnings.Addf(
+					"Deployment %s is paused, and may make pods of an earlier template, which is not checked",
+					e.Meta.Name,
+				)
 			}
 		}
 	}
@@ -160,7 +176,8 @@ func (a admission) warnOfExisting(ctx context.Context, c *kube.Change, level api
 func (a admission) warnOfRuntime(tx *raftstore.Tx, c *kube.Change) error {
 	if c.Type != a.namespaces || c.Delete != nil {
 		return nil
-	} else if levels, _ := api.PolicyToEvaluate(c.New.GetLabels(), defaultPolicy); levels.Enforce.Level == api.LevelPrivileged {
+	} else if levels, _ := api.PolicyToEvaluate(c.New.GetLabels(),
+		defaultPolicy); levels.Enforce.Level == api.LevelPrivileged {
 		return nil
 	}
 	row, _ := tx.Get(schema.Settings) // an error of the store also fails the transaction

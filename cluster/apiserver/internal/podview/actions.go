@@ -33,40 +33,52 @@ const evictedByClient = "it was evicted through the API"
 
 var errDryRun = errors.New("a dry run")
 
-func (a *actions) evictPod(ctx context.Context, q *kube.Request, posted *kube.Object, opts kube.Options) (*kube.Object, error) {
+func (a *actions) evictPod(
+	ctx context.Context, q *kube.Request, posted *kube.Object, opts kube.Options,
+) (*kube.Object, error) {
 	how := cmp.Or(kube.As[policyv1.Eviction](posted).DeleteOptions, &metav1.DeleteOptions{})
 	opts.DryRun = opts.DryRun || len(how.DryRun) > 0
-	return a.actOnPod(ctx, q, opts, *cmp.Or(how.Preconditions, &metav1.Preconditions{}), func(tx *raftstore.Tx, p *workload.Pod) error {
-		err := a.pods.DisruptTx(ctx, tx, p.Key(), evictedByClient, graceOf(p, how))
-		if !errors.Is(err, workload.ErrBudget) {
-			return err
-		}
-		refusal := apierrors.NewTooManyRequests("Cannot evict pod as it would violate the pod's disruption budget.", 0) // clients look for these words
-		refusal.ErrStatus.Details.Causes = []metav1.StatusCause{{Type: policyv1.DisruptionBudgetCause, Message: err.Error()}}
-		return refusal
-	})
+	return a.actOnPod(ctx, q, opts, *cmp.Or(how.Preconditions, &metav1.Preconditions{}),
+		func(tx *raftstore.Tx, p *workload.Pod) error {
+			err := a.pods.DisruptTx(ctx, tx, p.Key(), evictedByClient, graceOf(p, how))
+			if !errors.Is(err, workload.ErrBudget) {
+				return err
+			}
+			// Clients look for these words.
+			refusal := apierrors.NewTooManyRequests("Cannot evict pod as it would violate the pod's disruption budget.",
+				0)
+			refusal.ErrStatus.Details.Causes = []metav1.StatusCause{
+				{Type: policyv1.DisruptionBudgetCause, Message: err.Error()},
+			}
+			return refusal
+		})
 }
 
-func (a *actions) bindPod(ctx context.Context, q *kube.Request, posted *kube.Object, opts kube.Options) (*kube.Object, error) {
+func (a *actions) bindPod(
+	ctx context.Context, q *kube.Request, posted *kube.Object, opts kube.Options,
+) (*kube.Object, error) {
 	b := kube.As[corev1.Binding](posted)
 	if b.Target.Name == "" || cmp.Or(b.Target.Kind, "Node") != "Node" {
-		return nil, apierrors.NewInvalid(schema.GroupKind{Kind: "Binding"}, q.Name, field.ErrorList{field.Required(field.NewPath("target"), "must name a Node")})
+		return nil, apierrors.NewInvalid(schema.GroupKind{Kind: "Binding"}, q.Name, field.ErrorList{
+			field.Required(field.NewPath("target"), "must name a Node"),
+		})
 	}
 	if len(b.Annotations)+len(b.Labels) > 0 {
 		opts.Warnings.Addf("the labels and annotations of a binding have no effect in this cluster")
 	}
-	return a.actOnPod(ctx, q, opts, metav1.Preconditions{UID: &b.UID, ResourceVersion: &b.ResourceVersion}, func(tx *raftstore.Tx, p *workload.Pod) error {
-		var node state.NodeInfo
-		switch row, _ := tx.Get(keys.Nodes + b.Target.Name); {
-		case p.Status.Node != "":
-			return a.newConflict(q, "it is already assigned to node %q", p.Status.Node)
-		case isGoing(p) || len(p.Gates) > 0:
-			return a.newConflict(q, "it is being deleted, or has schedulingGates")
-		case json.Unmarshal(row.Value, &node) != nil || !node.Status.RunsPods || !node.Status.State.HasLease():
-			return a.newConflict(q, "node %.80q is not up, or runs no pods", b.Target.Name)
-		}
-		return a.pods.BindTx(tx, scheduler.Placement{Pod: scheduler.ParseRef(p.Key()), Node: node.Name})
-	})
+	return a.actOnPod(ctx, q, opts, metav1.Preconditions{UID: &b.UID, ResourceVersion: &b.ResourceVersion},
+		func(tx *raftstore.Tx, p *workload.Pod) error {
+			var node state.NodeInfo
+			switch row, _ := tx.Get(keys.Nodes + b.Target.Name); {
+			case p.Status.Node != "":
+				return a.newConflict(q, "it is already assigned to node %q", p.Status.Node)
+			case isGoing(p) || len(p.Gates) > 0:
+				return a.newConflict(q, "it is being deleted, or has schedulingGates")
+			case json.Unmarshal(row.Value, &node) != nil || !node.Status.RunsPods || !node.Status.State.HasLease():
+				return a.newConflict(q, "node %.80q is not up, or runs no pods", b.Target.Name)
+			}
+			return a.pods.BindTx(tx, scheduler.Placement{Pod: scheduler.ParseRef(p.Key()), Node: node.Name})
+		})
 }
 
 func (a *actions) newConflict(q *kube.Request, format string, args ...any) error {
@@ -93,7 +105,11 @@ func (a *actions) actOnPod(ctx context.Context, q *kube.Request, opts kube.Optio
 	if err != nil && !errors.Is(err, errDryRun) {
 		return nil, err
 	}
-	return kube.From(&metav1.Status{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Status"}, Status: metav1.StatusSuccess, Code: http.StatusCreated}), nil
+	return kube.From(&metav1.Status{
+		TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Status"},
+		Status:   metav1.StatusSuccess,
+		Code:     http.StatusCreated,
+	}), nil
 }
 
 func differs[T ~string](wanted *T, has T) bool {

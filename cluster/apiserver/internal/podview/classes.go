@@ -24,7 +24,11 @@ type classes struct {
 func newClasses(types kube.Catalog, store *storage.Store) *classes {
 	view := types.Kind(schedulingv1.GroupName, "PriorityClass").View
 	listPriorities := func(ctx context.Context) (map[string]*schedulingv1.PriorityClass, error) {
-		all := map[string]*schedulingv1.PriorityClass{"": {}, "system-cluster-critical": {Value: 2_000_000_000}, "system-node-critical": {Value: 2_000_001_000}}
+		all := map[string]*schedulingv1.PriorityClass{
+			"":                        {},
+			"system-cluster-critical": {Value: 2_000_000_000},
+			"system-node-critical":    {Value: 2_000_001_000},
+		}
 		entries, err := store.List(ctx, view, "")
 		for _, e := range entries {
 			class := kube.Typed[schedulingv1.PriorityClass](e)
@@ -72,7 +76,8 @@ func (a *classes) findPriority(ctx context.Context, name string) (*schedulingv1.
 }
 
 func putPriority(spec map[string]any, class *schedulingv1.PriorityClass) {
-	spec["priority"], spec["preemptionPolicy"] = int64(class.Value), string(*cmp.Or(class.PreemptionPolicy, new(corev1.PreemptLowerPriority)))
+	spec["priority"] = int64(class.Value)
+	spec["preemptionPolicy"] = string(*cmp.Or(class.PreemptionPolicy, new(corev1.PreemptLowerPriority)))
 }
 
 func (a *classes) admitPriority(ctx context.Context, c *kube.Change) error {
@@ -96,8 +101,8 @@ func (a *classes) admitPriority(ctx context.Context, c *kube.Change) error {
 	return nil
 }
 
-// admitTemplate does it for the pods of a set, which pass no admission. It looks only when the class's name changes, since another
-// template replaces them.
+// admitTemplate does it for the pods of a set, which pass no admission. It looks only when the class's name changes,
+// since another template replaces them.
 func (a *classes) admitTemplate(ctx context.Context, c *kube.Change, path ...string) error {
 	old, spec := kube.Field[map[string]any](c.Old, path...), kube.Field[map[string]any](c.New, path...)
 	name, _ := spec["priorityClassName"].(string)
@@ -131,7 +136,9 @@ func (a *classes) admitRuntime(ctx context.Context, c *kube.Change) error {
 		return cmp.Or(err, c.Forbid("RuntimeClass %.253q not found", name))
 	}
 	class, pod := kube.Typed[nodev1.RuntimeClass](e), kube.As[corev1.Pod](c.New)
-	spec, overhead, where := &pod.Spec, cmp.Or(class.Overhead, &nodev1.Overhead{}).PodFixed, cmp.Or(class.Scheduling, &nodev1.Scheduling{})
+	spec := &pod.Spec
+	overhead := cmp.Or(class.Overhead, &nodev1.Overhead{}).PodFixed
+	where := cmp.Or(class.Scheduling, &nodev1.Scheduling{})
 	if len(spec.Overhead) > 0 && !equality.Semantic.DeepEqual(spec.Overhead, overhead) {
 		return c.Forbid("spec.overhead must be left out, or be that of its RuntimeClass")
 	} else if !maps.Equal(union(spec.NodeSelector, where.NodeSelector), union(where.NodeSelector, spec.NodeSelector)) {

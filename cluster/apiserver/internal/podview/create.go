@@ -40,7 +40,8 @@ func (v *view) createPod(tx *raftstore.Tx, c *kube.Change) error {
 	return err
 }
 
-// convertNew may return a pod with another name. Converting takes a third of a creation, and a controller's pods often differ in nothing else.
+// convertNew may return a pod with another name. Converting takes a third of a creation, and a controller's pods often
+// differ in nothing else.
 func (v *view) convertNew(tx *raftstore.Tx, o *kube.Object) (*converted, error) {
 	settings, _ := tx.Get(keys.Settings) // an error of the store also fails the transaction
 	meta, spec := kube.Field[map[string]any](o, "metadata"), kube.Field[map[string]any](o, "spec")
@@ -53,7 +54,10 @@ func (v *view) convertNew(tx *raftstore.Tx, o *kube.Object) (*converted, error) 
 		return like, nil
 	}
 	pod := kube.As[corev1.Pod](&kube.Object{Object: kube.Without(o, "metadata")})
-	pod.Namespace, pod.Name, pod.Labels, pod.Annotations = o.GetNamespace(), o.GetName(), o.GetLabels(), o.GetAnnotations()
+	pod.Namespace = o.GetNamespace()
+	pod.Name = o.GetName()
+	pod.Labels = o.GetLabels()
+	pod.Annotations = o.GetAnnotations()
 	p, unread, err := readPod(tx, pod)
 	if err != nil {
 		return nil, err

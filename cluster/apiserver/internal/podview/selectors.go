@@ -12,16 +12,21 @@ import (
 
 // labelsOnlyShown are those that a set's pod has as an object, and not in its row.
 var labelsOnlyShown = []string{
-	appsv1.DefaultDeploymentUniqueLabelKey, appsv1.ControllerRevisionHashLabelKey, batchv1.ControllerUidLabel, "controller-uid", batchv1.JobCompletionIndexAnnotation,
+	appsv1.DefaultDeploymentUniqueLabelKey, appsv1.ControllerRevisionHashLabelKey, batchv1.ControllerUidLabel,
+	"controller-uid", batchv1.JobCompletionIndexAnnotation,
 }
 
 // WarnOfSelectors is admission for the kinds that select the rows of pods.
 func WarnOfSelectors(_ context.Context, c *kube.Change) error {
 	switch c.Type.GroupResource().String() {
-	case "services", "poddisruptionbudgets.policy", "networkpolicies.networking.k8s.io", "clusternetworkpolicies.policy.networking.k8s.io":
+	case "services", "poddisruptionbudgets.policy", "networkpolicies.networking.k8s.io",
+		"clusternetworkpolicies.policy.networking.k8s.io":
 		for _, label := range labelsOnlyShown {
 			if c.Delete == nil && selectsBy(c.New.Object["spec"], label) {
-				c.Warnings.Addf("spec: a %s does not see the label %q that a set gives its pods; select by a label of the template", c.Type.Kind, label)
+				c.Warnings.Addf(
+					"spec: a %s does not see the label %q that a set gives its pods; select by a label of the template",
+					c.Type.Kind, label,
+				)
 			}
 		}
 	}

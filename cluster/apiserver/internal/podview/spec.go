@@ -29,7 +29,8 @@ func showSpec(spec corev1.PodSpec) shownSpec {
 	return shown
 }
 
-// hashSpec tells whether a row is still the one that a spec was written for. Side rows carry the result, so it must never change.
+// hashSpec tells whether a row is still the one that a spec was written for. Side rows carry the result, so it must
+// never change.
 func hashSpec(p workload.Pod) string {
 	p.Labels, p.Annotations, p.Owner, p.Status = nil, nil, "", workload.PodStatus{}
 	sum := sha256.Sum256(kube.Encode(&p))
@@ -67,7 +68,8 @@ func (v *view) findSpec(s *stored, applied raftstore.KV) shownSpec {
 	return shown
 }
 
-// completeSpec returns that of a manifest, or of the pod if there is no valid one, with what defaults and admission add.
+// completeSpec returns that of a manifest, or of the pod if there is no valid one, with what defaults and admission
+// add.
 func (v *view) completeSpec(manifest json.RawMessage, p *workload.Pod) (spec corev1.PodSpec) {
 	decode := func(data []byte) bool {
 		o, err := kube.Decode(data)
@@ -102,7 +104,8 @@ func classifyQoS(spec *corev1.PodSpec) corev1.PodQOSClass {
 		for _, name := range []corev1.ResourceName{corev1.ResourceCPU, corev1.ResourceMemory} {
 			request, hasRequest := r.Requests[name]
 			limit := r.Limits[name]
-			asks, isExact = asks || !request.IsZero() || !limit.IsZero(), isExact && !limit.IsZero() && (!hasRequest || request.Equal(limit))
+			asks = asks || !request.IsZero() || !limit.IsZero()
+			isExact = isExact && !limit.IsZero() && (!hasRequest || request.Equal(limit))
 		}
 	}
 	if !asks {

@@ -34,15 +34,18 @@ func describeStatus(p *workload.Pod) *corev1.PodStatus {
 	} else if !slices.ContainsFunc(out.ContainerStatuses, hasNotRun) {
 		out.Phase = corev1.PodRunning
 	}
-	if s.Phase == workload.Failed && s.Exit != nil && (s.Exit.Reason == "DeadlineExceeded" || s.Exit.Reason == "Evicted") {
+	if s.Phase == workload.Failed && s.Exit != nil &&
+		(s.Exit.Reason == "DeadlineExceeded" || s.Exit.Reason == "Evicted") {
 		out.Reason, out.Message = s.Exit.Reason, s.Exit.Message
 	} else if len(s.Unenforced) > 0 {
 		out.Message = "it runs without " + strings.Join(s.Unenforced, ", ")
 	}
 
-	initialized, ready := newCondition(corev1.PodInitialized, incomplete == nil, placed), describeReadiness(p, unready, placed)
+	initialized := newCondition(corev1.PodInitialized, incomplete == nil, placed)
+	ready := describeReadiness(p, unready, placed)
 	if incomplete != nil {
-		initialized.Reason, initialized.Message = "ContainersNotInitialized", fmt.Sprint("containers with incomplete status: ", incomplete)
+		initialized.Reason = "ContainersNotInitialized"
+		initialized.Message = fmt.Sprint("containers with incomplete status: ", incomplete)
 	}
 	containersReady := ready
 	containersReady.Type = corev1.ContainersReady
@@ -106,7 +109,8 @@ func newCondition(kind corev1.PodConditionType, holds bool, since time.Time) cor
 }
 
 var ownConditions = []corev1.PodConditionType{
-	corev1.PodReadyToStartContainers, corev1.PodInitialized, corev1.PodReady, corev1.ContainersReady, corev1.PodScheduled,
+	corev1.PodReadyToStartContainers, corev1.PodInitialized, corev1.PodReady, corev1.ContainersReady,
+	corev1.PodScheduled,
 }
 
 // markStatus changes when the cluster has news of a pod. Another message is none.
@@ -114,7 +118,8 @@ func markStatus(s *workload.PodStatus) string {
 	return fmt.Sprintln(s.Serial, s.Placement, s.Phase, s.Ready, s.ReadySince.Unix(), s.Restarts, s.Stop)
 }
 
-// overlayStatus shows what a client has written: all of it until the cluster has news, and then the conditions of its own.
+// overlayStatus shows what a client has written: all of it until the cluster has news, and then the conditions of its
+// own.
 func (s *stored) overlayStatus(out *corev1.PodStatus) {
 	client := s.written.Status
 	if client == nil {

@@ -12,7 +12,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// describeContainers returns the names of the init containers that are not through, and of the others that are not ready.
+// describeContainers returns the names of the init containers that are not through, and of the others that are not
+// ready.
 func describeContainers(p *workload.Pod, out *corev1.PodStatus) (incomplete, unready []string) {
 	for i := range p.Init {
 		c, restart := &p.Init[i], workload.OnFailure
@@ -65,8 +66,16 @@ func findReport(p *workload.Pod, name string) workload.ContainerStatus {
 	if len(s.Containers) > 0 {
 		return findByName(s.Containers, name)
 	}
-	c := workload.ContainerStatus{Name: name, Ready: s.Ready, Exit: s.Exit, Message: s.Message, Started: s.Started, Reason: s.Reason}
-	c.Running = !s.Started.IsZero() || s.Ready || s.Phase == workload.Running && s.Exit == nil // a node of an earlier version gives no time
+	c := workload.ContainerStatus{
+		Name:    name,
+		Ready:   s.Ready,
+		Exit:    s.Exit,
+		Message: s.Message,
+		Started: s.Started,
+		Reason:  s.Reason,
+	}
+	// A node of an earlier version gives no time.
+	c.Running = !s.Started.IsZero() || s.Ready || s.Phase == workload.Running && s.Exit == nil
 	if name == p.MainName() {
 		c.Restarts = s.Restarts
 	}
@@ -81,27 +90,48 @@ func findInitReport(p *workload.Pod, c *workload.Container) workload.ContainerSt
 	return report
 }
 
-func describeContainer(p *workload.Pod, c workload.ContainerStatus, image string, restart workload.Restart, isQueued bool) corev1.ContainerStatus {
+func describeContainer(
+	p *workload.Pod, c workload.ContainerStatus, image string, restart workload.Restart, isQueued bool,
+) corev1.ContainerStatus {
 	runs := c.Running && !p.Finished()
-	out := corev1.ContainerStatus{Name: c.Name, Image: image, Ready: c.Ready && runs, Started: &runs, RestartCount: int32(min(c.Restarts, math.MaxInt32))}
+	out := corev1.ContainerStatus{
+		Name:         c.Name,
+		Image:        image,
+		Ready:        c.Ready && runs,
+		Started:      &runs,
+		RestartCount: int32(min(c.Restarts, math.MaxInt32)),
+	}
 	if p.Finished() && !isQueued && (c.Running || c.Exit == nil) { // it was stopped with the pod
 		c.Exit = p.Status.Exit
 	}
 	if c.Running || c.Exit != nil {
-		out.ContainerID = "clusterparts://" + p.Name + "." + c.Name + "." + strconv.FormatUint(p.Status.Serial, 10) + "." + strconv.Itoa(c.Restarts)
+		out.ContainerID = "clusterparts://" + p.Name + "." + c.Name + "." + strconv.FormatUint(p.Status.Serial, 10) +
+			"." + strconv.Itoa(c.Restarts)
 	}
 	out.LastTerminationState.Terminated = describeExit(c.Exit)
 	switch {
 	case runs:
-		out.State.Running = &corev1.ContainerStateRunning{StartedAt: metav1.Time{Time: cmp.Or(c.Started, p.Status.Created)}}
-	case c.Exit != nil && (p.Finished() || restart == workload.Never && c.Exit.Reason != "ImageChanged" || restart == workload.OnFailure && c.Exit.Code == 0):
+		out.State.Running = &corev1.ContainerStateRunning{
+			StartedAt: metav1.Time{Time: cmp.Or(c.Started, p.Status.Created)},
+		}
+	case c.Exit != nil && (p.Finished() || restart == workload.Never && c.Exit.Reason != "ImageChanged" ||
+		restart == workload.OnFailure && c.Exit.Code == 0):
 		out.State, out.LastTerminationState = out.LastTerminationState, corev1.ContainerState{}
 	case c.Exit != nil:
-		out.State.Waiting = &corev1.ContainerStateWaiting{Reason: cmp.Or(c.Reason, "CrashLoopBackOff"), Message: c.Message}
+		out.State.Waiting = &corev1.ContainerStateWaiting{
+			Reason:  cmp.Or(c.Reason, "CrashLoopBackOff"),
+			Message: c.Message,
+		}
 	case len(p.Init) > 0:
-		out.State.Waiting = &corev1.ContainerStateWaiting{Reason: cmp.Or(c.Reason, "PodInitializing"), Message: c.Message}
+		out.State.Waiting = &corev1.ContainerStateWaiting{
+			Reason:  cmp.Or(c.Reason, "PodInitializing"),
+			Message: c.Message,
+		}
 	default:
-		out.State.Waiting = &corev1.ContainerStateWaiting{Reason: cmp.Or(c.Reason, "ContainerCreating"), Message: c.Message}
+		out.State.Waiting = &corev1.ContainerStateWaiting{
+			Reason:  cmp.Or(c.Reason, "ContainerCreating"),
+			Message: c.Message,
+		}
 	}
 	return out
 }

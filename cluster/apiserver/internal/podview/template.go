@@ -54,7 +54,8 @@ func (v *view) findTemplate(r kube.Reader, p *workload.Pod) *template {
 }
 
 func hasIndex(p *workload.Pod) bool {
-	return p.Origin.Kind == workload.StatefulSet || p.Origin.Kind == workload.Job && p.Labels[workload.LabelPodIndex] != ""
+	return p.Origin.Kind == workload.StatefulSet ||
+		p.Origin.Kind == workload.Job && p.Labels[workload.LabelPodIndex] != ""
 }
 
 func (t *template) specOf(p *workload.Pod) shownSpec {
@@ -69,8 +70,12 @@ func (t *template) specOf(p *workload.Pod) shownSpec {
 	spec.Subdomain, spec.Volumes = p.Service, slices.Clone(spec.Volumes)
 	for _, claim := range slices.Backward(p.Claims) {
 		if name, isOwn := strings.CutSuffix(claim, "-"+p.Name); isOwn {
-			source := corev1.VolumeSource{PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: claim}}
-			others := slices.DeleteFunc(spec.Volumes, func(v corev1.Volume) bool { return v.Name == name || v.Name == claim })
+			source := corev1.VolumeSource{
+				PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: claim},
+			}
+			others := slices.DeleteFunc(spec.Volumes, func(v corev1.Volume) bool {
+				return v.Name == name || v.Name == claim
+			})
 			spec.Volumes = slices.Insert(others, 0, corev1.Volume{Name: name, VolumeSource: source})
 		}
 	}
@@ -81,7 +86,14 @@ const manifestPrefix = workload.Prefix + "manifests/"
 
 func (v *view) describeOwner(p *workload.Pod) (meta metav1.ObjectMeta) {
 	name, hash, uid := path.Base(p.Owner), p.Origin.Template, kube.UID(p.Owner, p.Origin.Created, "")
-	owner := metav1.OwnerReference{APIVersion: "apps/v1", Kind: string(p.Origin.Kind), Name: name, UID: uid, Controller: new(true), BlockOwnerDeletion: new(true)}
+	owner := metav1.OwnerReference{
+		APIVersion:         "apps/v1",
+		Kind:               string(p.Origin.Kind),
+		Name:               name,
+		UID:                uid,
+		Controller:         new(true),
+		BlockOwnerDeletion: new(true),
+	}
 	if rest, isManifest := strings.CutPrefix(p.Owner, manifestPrefix); isManifest {
 		owner.Kind, _, _ = strings.Cut(rest, "/")
 	}
@@ -97,7 +109,12 @@ func (v *view) describeOwner(p *workload.Pod) (meta metav1.ObjectMeta) {
 		meta.Labels = map[string]string{appsv1.ControllerRevisionHashLabelKey: hash}
 	case "Job":
 		owner.APIVersion = "batch/v1"
-		meta.Labels = map[string]string{batchv1.ControllerUidLabel: string(uid), "controller-uid": string(uid), batchv1.JobNameLabel: name, "job-name": name}
+		meta.Labels = map[string]string{
+			batchv1.ControllerUidLabel: string(uid),
+			"controller-uid":           string(uid),
+			batchv1.JobNameLabel:       name,
+			"job-name":                 name,
+		}
 	}
 	if !strings.HasPrefix(p.Owner, workload.Prefix) {
 		kind := kube.UnservedOwner

@@ -29,7 +29,8 @@ func validateWith(validateSpec validator) validator {
 			}
 			errs = validateSpecChange(path, &old, &spec, c.Subresource)
 		} else if len(kube.Field[[]any](c.New, "spec", "ephemeralContainers")) > 0 {
-			errs = append(errs, field.Forbidden(path.Child("ephemeralContainers"), "are added to a pod that exists, through its subresource"))
+			errs = append(errs, field.Forbidden(path.Child("ephemeralContainers"),
+				"are added to a pod that exists, through its subresource"))
 		}
 		errs = append(errs, validateLenientFields(path, c.New)...)
 		if len(errs) == 0 && validateSpec != nil {
@@ -51,7 +52,8 @@ func validateLenientFields(path *field.Path, o *kube.Object) (errs field.ErrorLi
 		members, _ := element.(map[string]any)
 		name, _ := members["name"].(string)
 		if len(name) > 253 || !sysctlName.MatchString(name) || seen[name] {
-			errs = append(errs, field.Invalid(path.Child("securityContext", "sysctls").Index(i).Child("name"), name, "must be that of a kernel parameter, and unique"))
+			errs = append(errs, field.Invalid(path.Child("securityContext", "sysctls").Index(i).Child("name"), name,
+				"must be that of a kernel parameter, and unique"))
 		}
 		seen[name] = true
 	}
@@ -66,7 +68,8 @@ func validateSpecChange(path *field.Path, old, spec *corev1.PodSpec, subresource
 		}
 	}
 	if subresource == debugSubresource {
-		forbid("ephemeralContainers", len(missingFrom(spec.EphemeralContainers, old.EphemeralContainers)) > 0, "can only be added")
+		forbid("ephemeralContainers", len(missingFrom(spec.EphemeralContainers, old.EphemeralContainers)) > 0,
+			"can only be added")
 		return errs
 	}
 	was, is := old.ActiveDeadlineSeconds, spec.ActiveDeadlineSeconds
@@ -74,20 +77,26 @@ func validateSpecChange(path *field.Path, old, spec *corev1.PodSpec, subresource
 	forbid("tolerations", len(missingFrom(spec.Tolerations, old.Tolerations)) > 0, "can only be added")
 	forbid("schedulingGates", len(missingFrom(old.SchedulingGates, spec.SchedulingGates)) > 0, "can only be removed")
 	if len(old.SchedulingGates) > 0 {
-		forbid("nodeSelector", !maps.Equal(union(spec.NodeSelector, old.NodeSelector), spec.NodeSelector), "can only gain labels")
-		old.NodeSelector, old.Affinity, spec.Affinity = spec.NodeSelector, cmp.Or(old.Affinity, &corev1.Affinity{}), cmp.Or(spec.Affinity, &corev1.Affinity{})
+		forbid("nodeSelector", !maps.Equal(union(spec.NodeSelector, old.NodeSelector), spec.NodeSelector),
+			"can only gain labels")
+		old.NodeSelector, old.Affinity, spec.Affinity =
+			spec.NodeSelector, cmp.Or(old.Affinity, &corev1.Affinity{}), cmp.Or(spec.Affinity, &corev1.Affinity{})
 		if a := old.Affinity.NodeAffinity; a == nil || a.RequiredDuringSchedulingIgnoredDuringExecution == nil {
 			old.Affinity.NodeAffinity = spec.Affinity.NodeAffinity
 		}
 	}
 	old.ActiveDeadlineSeconds, old.Tolerations, old.SchedulingGates = is, spec.Tolerations, spec.SchedulingGates
-	for _, lists := range [][2][]corev1.Container{{old.Containers, spec.Containers}, {old.InitContainers, spec.InitContainers}} {
+	for _, lists := range [][2][]corev1.Container{
+		{old.Containers, spec.Containers},
+		{old.InitContainers, spec.InitContainers},
+	} {
 		for i := range min(len(lists[0]), len(lists[1])) {
 			lists[0][i].Image = lists[1][i].Image
 		}
 	}
 	if !equality.Semantic.DeepEqual(old, spec) {
-		errs = append(errs, field.Forbidden(path, "pod updates may not change fields other than the images, activeDeadlineSeconds, tolerations and schedulingGates"))
+		errs = append(errs, field.Forbidden(path,
+			"pod updates may not change fields other than the images, activeDeadlineSeconds, tolerations and schedulingGates"))
 	}
 	return errs
 }

@@ -37,17 +37,31 @@ type view struct {
 }
 
 // Attach gives the type of pods its view, its rules and its subresources.
-func Attach(types kube.Catalog, reg *registry.Registry, store *raftstore.Store, pods *workload.Pods, owners map[string]schema.GroupVersionKind) {
+func Attach(
+	types kube.Catalog,
+	reg *registry.Registry,
+	store *raftstore.Store,
+	pods *workload.Pods,
+	owners map[string]schema.GroupVersionKind,
+) {
 	t := types.Kind("", "Pod")
 	v := &view{kind: t, pods: pods, owners: owners, decode: workload.NewPodDecoder()}
 	prefixes := []string{keys.Pods, storage.SidePrefix + keys.Pods, keys.ObjectKey(keys.Pods)}
-	t.View = &kube.View{Name: keys.Pods, Prefixes: prefixes, Names: storage.NamesBelow(prefixes...), Read: v.readEntry, Write: v.writeChange}
+	t.View = &kube.View{
+		Name:     keys.Pods,
+		Prefixes: prefixes,
+		Names:    storage.NamesBelow(prefixes...),
+		Read:     v.readEntry,
+		Write:    v.writeChange,
+	}
 	t.Validate = validateWith(t.Validate)
 
 	posts := &actions{v, store}
-	eviction, binding := kube.TypeOf(policyv1.SchemeGroupVersion, &policyv1.Eviction{}, nil), kube.TypeOf(corev1.SchemeGroupVersion, &corev1.Binding{}, nil)
+	eviction := kube.TypeOf(policyv1.SchemeGroupVersion, &policyv1.Eviction{}, nil)
+	binding := kube.TypeOf(corev1.SchemeGroupVersion, &corev1.Binding{}, nil)
 	eviction.Namespaced, eviction.Answer, binding.Namespaced, binding.Answer = true, posts.evictPod, true, posts.bindPod
-	t.Subresources["eviction"], t.Subresources["binding"] = &kube.Subresource{Posted: eviction}, &kube.Subresource{Posted: binding}
+	t.Subresources["eviction"] = &kube.Subresource{Posted: eviction}
+	t.Subresources["binding"] = &kube.Subresource{Posted: binding}
 	t.Subresources[debugSubresource] = &kube.Subresource{Paths: [][]string{{"spec", "ephemeralContainers"}}}
 
 	reg.Mutate = append(reg.Mutate, newClasses(types, reg.Store).admitChange)
@@ -114,7 +128,8 @@ func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftsto
 	s.overlayStatus(status)
 
 	node, encoded := cmp.Or(s.Status.Node, s.Origin.Node, spec.Node), kube.Encode(status)
-	body := append(make([]byte, 0, len(spec.JSON)+len(encoded)+len(node)+80), `{"apiVersion":"v1","kind":"Pod","spec":`...)
+	body := append(make([]byte, 0, len(spec.JSON)+len(encoded)+len(node)+80),
+		`{"apiVersion":"v1","kind":"Pod","spec":`...)
 	body = append(body, spec.JSON[:len(spec.JSON)-1]...)
 	if node != "" {
 		body = append(append(body, `,"nodeName":`...), kube.Encode(node)...)
@@ -122,9 +137,14 @@ func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftsto
 	body = append(append(append(body, `},"status":`...), encoded...), '}')
 	e := kube.NewEntry(meta, rev, body)
 	e.Fields = map[string]string{
-		"spec.nodeName": node, "spec.restartPolicy": string(cmp.Or(s.Restart, workload.Always)), "spec.hostNetwork": strconv.FormatBool(s.HostNetwork),
-		"spec.schedulerName": spec.Scheduler, "spec.serviceAccountName": cmp.Or(s.ServiceAccount, "default"),
-		"status.phase": string(status.Phase), "status.podIP": status.PodIP, "status.nominatedNodeName": status.NominatedNodeName,
+		"spec.nodeName":            node,
+		"spec.restartPolicy":       string(cmp.Or(s.Restart, workload.Always)),
+		"spec.hostNetwork":         strconv.FormatBool(s.HostNetwork),
+		"spec.schedulerName":       spec.Scheduler,
+		"spec.serviceAccountName":  cmp.Or(s.ServiceAccount, "default"),
+		"status.phase":             string(status.Phase),
+		"status.podIP":             status.PodIP,
+		"status.nominatedNodeName": status.NominatedNodeName,
 	}
 	return e
 }
@@ -136,9 +156,12 @@ func isGoing(p *workload.Pod) bool {
 
 func (s *stored) describeMeta() *metav1.ObjectMeta {
 	meta, ofSet := new(s.side.Metadata), s.metaOfSet()
-	meta.UID, meta.CreationTimestamp, meta.Generation = types.UID(s.UID()), metav1.NewTime(s.Status.Created), max(meta.Generation, 1)
-	meta.Labels, meta.Annotations = union(ofSet.Labels, s.Labels), union(union(meta.Annotations, ofSet.Annotations), s.Annotations)
-	meta.GenerateName, meta.OwnerReferences = cmp.Or(ofSet.GenerateName, meta.GenerateName), slices.Concat(ofSet.OwnerReferences, meta.OwnerReferences)
+	meta.UID, meta.CreationTimestamp, meta.Generation =
+		types.UID(s.UID()), metav1.NewTime(s.Status.Created), max(meta.Generation, 1)
+	meta.Labels, meta.Annotations = union(ofSet.Labels, s.Labels), union(union(meta.Annotations, ofSet.Annotations),
+		s.Annotations)
+	meta.GenerateName, meta.OwnerReferences =
+		cmp.Or(ofSet.GenerateName, meta.GenerateName), slices.Concat(ofSet.OwnerReferences, meta.OwnerReferences)
 	if isGoing(s.Pod) {
 		grace := cmp.Or(s.Status.Grace, s.GracePeriod())
 		meta.DeletionTimestamp = new(metav1.NewTime(cmp.Or(s.Status.Stopping, s.Status.Created).Add(grace)))
@@ -163,7 +186,8 @@ type rowVersion struct {
 	mod raftstore.Revision
 }
 
-// findHostIPs makes no new version of a pod when its machine gets another address. The pod is started again then, which does.
+// findHostIPs makes no new version of a pod when its machine gets another address. The pod is started again then, which
+// does.
 func (v *view) findHostIPs(r kube.Reader, node string) []corev1.HostIP {
 	row, _ := r.Get(keys.Nodes + node)
 	ips, known := v.hosts.get(rowVersion{node, row.Mod})

@@ -29,7 +29,15 @@ func BenchmarkReadPodOfSet(b *testing.B) {
 	p.Namespace, p.Name, p.Owner = "default", "web-1", "/cluster/sets/default/web"
 	p.Origin = workload.Origin{Kind: workload.Deployment, Created: 1, Template: "hash", Number: 1}
 	p.Status = workload.PodStatus{
-		Created: now, Serial: 1, Node: "n", Placement: 1, Phase: workload.Running, Addrs: []netip.Addr{netip.IPv6Loopback()}, Ready: true, ReadySince: now, Started: now,
+		Created:    now,
+		Serial:     1,
+		Node:       "n",
+		Placement:  1,
+		Phase:      workload.Running,
+		Addrs:      []netip.Addr{netip.IPv6Loopback()},
+		Ready:      true,
+		ReadySince: now,
+		Started:    now,
 	}
 	rows["/cluster/pods/"+p.Key()] = kube.Encode(p)
 	v := &view{kind: kube.TypeOf(corev1.SchemeGroupVersion, &corev1.Pod{}, nil), decode: workload.NewPodDecoder()}

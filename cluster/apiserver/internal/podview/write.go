@@ -58,8 +58,17 @@ func graceOf(p *workload.Pod, how *metav1.DeleteOptions) time.Duration {
 func readPod(tx *raftstore.Tx, pod *corev1.Pod) (workload.Pod, []string, error) {
 	row, _ := tx.Get(keys.Settings) // an error of the store also fails the transaction
 	settings, _ := keys.DecodeAgreed(row.Value)
-	meta := metav1.ObjectMeta{Namespace: pod.Namespace, Name: pod.Name, Labels: pod.Labels, Annotations: pod.Annotations}
-	return workload.Runtime(settings.Runtime).ReadPod(kube.Encode(&corev1.Pod{TypeMeta: pod.TypeMeta, ObjectMeta: meta, Spec: pod.Spec}))
+	meta := metav1.ObjectMeta{
+		Namespace:   pod.Namespace,
+		Name:        pod.Name,
+		Labels:      pod.Labels,
+		Annotations: pod.Annotations,
+	}
+	return workload.Runtime(settings.Runtime).ReadPod(kube.Encode(&corev1.Pod{
+		TypeMeta:   pod.TypeMeta,
+		ObjectMeta: meta,
+		Spec:       pod.Spec,
+	}))
 }
 
 func warnOfUnread(c *kube.Change, paths []string) {
@@ -117,7 +126,9 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 	if hasNewStatus && s.template != nil && !s.Finished() && pod.Status.Phase == corev1.PodFailed {
 		return v.pods.DeleteTx(tx, s.Key()) // so that its set replaces it
 	} else if old.Status.Phase != pod.Status.Phase {
-		c.Warnings.Addf("status.phase is shown as written until the pod's node next reports, and has no effect on the pod")
+		c.Warnings.Addf(
+			"status.phase is shown as written until the pod's node next reports, and has no effect on the pod",
+		)
 	}
 	return nil
 }
@@ -146,7 +157,9 @@ func (s *stored) dropMetaOfSet(c *kube.Change, meta *metav1.ObjectMeta) {
 	if len(meta.Finalizers) > 0 {
 		c.Warnings.Addf("metadata.finalizers of a set's pod have no effect in this cluster")
 	}
-	meta.OwnerReferences = slices.DeleteFunc(meta.OwnerReferences, func(o metav1.OwnerReference) bool { return isSet(o) || o.Controller != nil && *o.Controller })
+	meta.OwnerReferences = slices.DeleteFunc(meta.OwnerReferences, func(o metav1.OwnerReference) bool {
+		return isSet(o) || o.Controller != nil && *o.Controller
+	})
 }
 
 // planAmendment applies only the difference of two specs, since the row may have more than they can say.
@@ -172,7 +185,10 @@ func planAmendment(tx *raftstore.Tx, c *kube.Change, old, pod *corev1.Pod) (func
 			}
 		}
 		if len(p.Gates) > 0 {
-			p.Gates, p.NodeSelector, p.NodeAffinity, p.PreferNodes = after.Gates, after.NodeSelector, after.NodeAffinity, after.PreferNodes
+			p.Gates = after.Gates
+			p.NodeSelector = after.NodeSelector
+			p.NodeAffinity = after.NodeAffinity
+			p.PreferNodes = after.PreferNodes
 		}
 	}, err
 }

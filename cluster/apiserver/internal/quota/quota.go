@@ -1,5 +1,5 @@
-// Package quota enforces ResourceQuotas. What the API creates is charged in its own transaction. The pods of sets do not pass the API, so
-// a quota also has a row for the scheduler, which leaves those beyond it pending.
+// Package quota enforces ResourceQuotas. What the API creates is charged in its own transaction. The pods of sets do
+// not pass the API, so a quota also has a row for the scheduler, which leaves those beyond it pending.
 package quota
 
 import (
@@ -50,15 +50,20 @@ func (q *Quotas) tellScheduler(tx *raftstore.Tx, c *kube.Change) error {
 	quota, hard := kube.As[corev1.ResourceQuota](c.New), scheduler.Resources{}
 	for _, term := range scopesOf(quota) {
 		if !slices.Contains(knownScopes, term.ScopeName) {
-			return &clusterparts.FieldError{Path: "spec.scopes", Reason: fmt.Sprintf("has %.40q; must be among %v", term.ScopeName, knownScopes)}
+			return &clusterparts.FieldError{
+				Path:   "spec.scopes",
+				Reason: fmt.Sprintf("has %.40q; must be among %v", term.ScopeName, knownScopes),
+			}
 		}
 	}
 	for _, limit := range slices.Sorted(maps.Keys(quota.Spec.Hard)) {
-		name, amount := strings.TrimPrefix(strings.TrimPrefix(string(limit), "requests."), "count/"), quota.Spec.Hard[limit]
+		name := strings.TrimPrefix(strings.TrimPrefix(string(limit), "requests."), "count/")
+		amount := quota.Spec.Hard[limit]
 		switch counted := resourceOf(limit); {
 		case c.Remove, counted != "pods" && counted != "persistentvolumeclaims":
 		case counted != "pods", strings.HasPrefix(name, "limits."), len(scopesOf(quota)) > 0:
-			c.Warnings.Addf("spec.hard[%s] counts the %s of Deployments and other sets, and does not limit them", limit, counted)
+			c.Warnings.Addf("spec.hard[%s] counts the %s of Deployments and other sets, and does not limit them",
+				limit, counted)
 		default:
 			value := amount.Value()
 			if name == "cpu" {
@@ -80,7 +85,10 @@ func (q *Quotas) chargeChange(tx *raftstore.Tx, c *kube.Change) error {
 		return nil
 	}
 	r, view, plural := kube.TxReader{Tx: tx}, q.t.View, c.Type.GroupResource().String()
-	for _, kv := range slices.Collect(r.Range(raftstore.Range{Prefix: view.Prefixes[0] + c.Name.Namespace + "/", KeysOnly: true})) {
+	for _, kv := range slices.Collect(r.Range(raftstore.Range{
+		Prefix:   view.Prefixes[0] + c.Name.Namespace + "/",
+		KeysOnly: true,
+	})) {
 		e, err := view.Read(r, view.Names(r, kv.Key)[0])
 		if err != nil || e == nil {
 			return cmp.Or(err, c.Forbid("the quota %s cannot be read", kv.Key))
@@ -89,7 +97,9 @@ func (q *Quotas) chargeChange(tx *raftstore.Tx, c *kube.Change) error {
 		if c.Old != nil {
 			before = measureObject(plural, func() *kube.Object { return c.Old }).under(quota)
 		}
-		isCharged, err := chargeQuota(c, quota, before, measureObject(plural, func() *kube.Object { return c.New }).under(quota))
+		isCharged, err := chargeQuota(c, quota, before, measureObject(plural, func() *kube.Object {
+			return c.New
+		}).under(quota))
 		if isCharged {
 			err = view.Write(tx, &kube.Change{Name: kube.NameOf(quota), New: kube.From(quota)})
 		}
@@ -113,11 +123,13 @@ func chargeQuota(c *kube.Change, q *corev1.ResourceQuota, before, after usage) (
 		}
 		used, isCounted := q.Status.Used[name]
 		if !isCounted { // clients repeat this by themselves, so a quota and what it limits can be applied together
-			return false, apierrors.NewTooManyRequests(fmt.Sprintf("status unknown for quota: %s, resources: %s", q.Name, name), 1)
+			return false, apierrors.NewTooManyRequests(fmt.Sprintf("status unknown for quota: %s, resources: %s",
+				q.Name, name), 1)
 		}
 		addAmounts(q.Status.Used, corev1.ResourceList{name: more})
 		if hard := q.Spec.Hard[name]; hard.Cmp(q.Status.Used[name]) < 0 {
-			return false, c.Forbid("exceeded quota: %s, requested: %s=%v, used: %[2]s=%[4]v, limited: %[2]s=%[5]v", q.Name, name, &more, &used, &hard)
+			return false, c.Forbid("exceeded quota: %s, requested: %s=%v, used: %[2]s=%[4]v, limited: %[2]s=%[5]v",
+				q.Name, name, &more, &used, &hard)
 		}
 		isCharged = true
 	}
@@ -137,7 +149,8 @@ type counter struct {
 	views            map[*kube.View]bool
 }
 
-// countOnce reads a quota before what it counts. A charge that the count has missed has changed the quota, so its write fails.
+// countOnce reads a quota before what it counts. A charge that the count has missed has changed the quota, so its write
+// fails.
 func (c *counter) countOnce(ctx context.Context) ([]*kube.View, error) {
 	c.former, c.measured, c.views = c.measured, map[*kube.Entry]usage{}, map[*kube.View]bool{c.t.View: true}
 	all, failure := c.registry.List(ctx, c.t.View, "")
@@ -152,10 +165,11 @@ func (c *counter) countOnce(ctx context.Context) ([]*kube.View, error) {
 		}
 	}
 	err := registry.ForEach(slices.Collect(maps.Keys(changed)), func(e *kube.Entry) error {
-		_, err := c.registry.Update(ctx, c.t, kube.NameOf(e.Meta), kube.Options{Subresource: "status"}, func(o *kube.Object) error {
-			*o = *kube.From(changed[e])
-			return nil
-		})
+		_, err := c.registry.Update(ctx, c.t, kube.NameOf(e.Meta), kube.Options{Subresource: "status"},
+			func(o *kube.Object) error {
+				*o = *kube.From(changed[e])
+				return nil
+			})
 		return err
 	})
 	return slices.Collect(maps.Keys(c.views)), cmp.Or(failure, err)
@@ -181,7 +195,9 @@ func (c *counter) countUsage(ctx context.Context, quota *corev1.ResourceQuota) (
 	return used, nil
 }
 
-func (c *counter) sumObjects(ctx context.Context, t *kube.Type, quota *corev1.ResourceQuota) (corev1.ResourceList, error) {
+func (c *counter) sumObjects(
+	ctx context.Context, t *kube.Type, quota *corev1.ResourceQuota,
+) (corev1.ResourceList, error) {
 	c.views[t.View] = true
 	all, err := c.registry.List(ctx, t.View, quota.Namespace)
 	sum := corev1.ResourceList{}

@@ -12,7 +12,9 @@ import (
 )
 
 // plainlyCounted are also counted under their name alone, without "count/".
-var plainlyCounted = []string{"configmaps", "persistentvolumeclaims", "replicationcontrollers", "resourcequotas", "secrets", "services"}
+var plainlyCounted = []string{
+	"configmaps", "persistentvolumeclaims", "replicationcontrollers", "resourcequotas", "secrets", "services",
+}
 
 const ofClass = ".storageclass.storage.k8s.io/"
 
@@ -50,7 +52,8 @@ func measureObject(plural string, decode func() *kube.Object) usage {
 		u.addService(&kube.As[corev1.Service](decode()).Spec)
 	case "persistentvolumeclaims":
 		spec := kube.As[corev1.PersistentVolumeClaim](decode()).Spec
-		size, class := *spec.Resources.Requests.Storage(), corev1.ResourceName(*cmp.Or(spec.StorageClassName, new(""))+ofClass)
+		size := *spec.Resources.Requests.Storage()
+		class := corev1.ResourceName(*cmp.Or(spec.StorageClassName, new("")) + ofClass)
 		u.amounts[corev1.ResourceRequestsStorage], u.amounts[class+corev1.ResourceRequestsStorage] = size, size
 		u.amounts[class+corev1.ResourcePersistentVolumeClaims] = count(1)
 	}
@@ -60,7 +63,8 @@ func measureObject(plural string, decode func() *kube.Object) usage {
 func (u *usage) addService(spec *corev1.ServiceSpec) {
 	ports := 0
 	for _, p := range spec.Ports {
-		if spec.Type == corev1.ServiceTypeNodePort || spec.Type == corev1.ServiceTypeLoadBalancer && (p.NodePort != 0 || *cmp.Or(spec.AllocateLoadBalancerNodePorts, new(true))) {
+		if spec.Type == corev1.ServiceTypeNodePort || spec.Type == corev1.ServiceTypeLoadBalancer &&
+			(p.NodePort != 0 || *cmp.Or(spec.AllocateLoadBalancerNodePorts, new(true))) {
 			ports++
 		}
 	}
@@ -81,7 +85,9 @@ func (u *usage) addPod(p *corev1.Pod) {
 		for name, amount := range c.Resources.Limits {
 			own["limits."+name] = amount
 		}
-		for _, name := range []corev1.ResourceName{"cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"} {
+		for _, name := range []corev1.ResourceName{
+			"cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory",
+		} {
 			if amount, isSaid := own[name]; !isSaid {
 				u.unsaid = append(u.unsaid, name)
 			} else if !amount.IsZero() {
@@ -89,7 +95,8 @@ func (u *usage) addPod(p *corev1.Pod) {
 			}
 		}
 		addAmounts(own, lasting)
-		if i >= len(p.Spec.InitContainers) || c.RestartPolicy != nil && *c.RestartPolicy == corev1.ContainerRestartPolicyAlways {
+		if i >= len(p.Spec.InitContainers) ||
+			c.RestartPolicy != nil && *c.RestartPolicy == corev1.ContainerRestartPolicyAlways {
 			lasting = own
 		}
 		for name, amount := range own {
@@ -118,11 +125,16 @@ func addAmounts(into, amounts corev1.ResourceList) {
 	}
 }
 
-var knownScopes = []corev1.ResourceQuotaScope{"BestEffort", "NotBestEffort", "Terminating", "NotTerminating", "PriorityClass"}
+var knownScopes = []corev1.ResourceQuotaScope{
+	"BestEffort", "NotBestEffort", "Terminating", "NotTerminating", "PriorityClass",
+}
 
 func scopesOf(q *corev1.ResourceQuota) (all []corev1.ScopedResourceSelectorRequirement) {
 	for _, scope := range q.Spec.Scopes {
-		all = append(all, corev1.ScopedResourceSelectorRequirement{ScopeName: scope, Operator: corev1.ScopeSelectorOpExists})
+		all = append(all, corev1.ScopedResourceSelectorRequirement{
+			ScopeName: scope,
+			Operator:  corev1.ScopeSelectorOpExists,
+		})
 	}
 	return append(all, cmp.Or(q.Spec.ScopeSelector, &corev1.ScopeSelector{}).MatchExpressions...)
 }
@@ -134,7 +146,8 @@ func (u usage) under(q *corev1.ResourceQuota) usage {
 		if term.Operator == corev1.ScopeSelectorOpIn || term.Operator == corev1.ScopeSelectorOpNotIn {
 			holds = holds && slices.Contains(term.Values, value)
 		}
-		if holds == (term.Operator == corev1.ScopeSelectorOpNotIn || term.Operator == corev1.ScopeSelectorOpDoesNotExist) {
+		if holds == (term.Operator == corev1.ScopeSelectorOpNotIn ||
+			term.Operator == corev1.ScopeSelectorOpDoesNotExist) {
 			return usage{}
 		}
 	}

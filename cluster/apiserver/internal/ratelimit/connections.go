@@ -18,8 +18,8 @@ type Connections struct {
 
 type trustKey struct{}
 
-// Add is an http.Server's ConnContext. It closes the oldest and not the new one, or idle connections would lock out all who share a
-// load balancer's address.
+// Add is an http.Server's ConnContext. It closes the oldest and not the new one, or idle connections would lock out all
+// who share a load balancer's address.
 func (l *Connections) Add(ctx context.Context, c net.Conn) context.Context {
 	if l.Max < 0 {
 		return ctx

@@ -14,7 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// AggregateRoles is the controller that gives each ClusterRole with an aggregationRule the rules of those that it selects.
+// AggregateRoles is the controller that gives each ClusterRole with an aggregationRule the rules of those that it
+// selects.
 func (a *Authorizer) AggregateRoles(ctx context.Context, store *raftstore.Store) error {
 	from := kube.ListVersion(a.registry.Revision())
 	isStale := !a.hasOnlyDefaults(ctx, store)
@@ -30,10 +31,12 @@ func (a *Authorizer) AggregateRoles(ctx context.Context, store *raftstore.Store)
 	return nil
 }
 
-// hasOnlyDefaults reports whether all ClusterRoles are of the one transaction that has put the defaults, which come aggregated.
+// hasOnlyDefaults reports whether all ClusterRoles are of the one transaction that has put the defaults, which come
+// aggregated.
 func (a *Authorizer) hasOnlyDefaults(ctx context.Context, store *raftstore.Store) bool {
 	revisions, count := map[raftstore.Revision]bool{}, 0
-	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: a.clusterRoles.View.Prefixes[0], KeysOnly: true}, raftstore.Local()) {
+	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: a.clusterRoles.View.Prefixes[0], KeysOnly: true},
+		raftstore.Local()) {
 		revisions[kv.Create], revisions[kv.Mod], count = true, true, count+1
 		if err != nil {
 			return false
@@ -54,10 +57,14 @@ func (a *Authorizer) writeAggregates(ctx context.Context, store *raftstore.Store
 		}
 		if rules := gatherRules(all, role); !slices.EqualFunc(rules, role.Rules, isSameRule) {
 			_, err := store.Update(ctx, func(tx *raftstore.Tx) error {
-				if e, err := a.clusterRoles.View.Read(kube.TxReader{Tx: tx}, kube.NameOf(role)); e == nil || e.Meta.ResourceVersion != role.ResourceVersion {
+				e, err := a.clusterRoles.View.Read(kube.TxReader{Tx: tx}, kube.NameOf(role))
+				if e == nil || e.Meta.ResourceVersion != role.ResourceVersion {
 					return err // its change starts the next round
 				}
-				return registry.EnsureTx(tx, a.clusterRoles, kube.NameOf(role), func(r *rbacv1.ClusterRole) bool { r.Rules = rules; return true })
+				return registry.EnsureTx(tx, a.clusterRoles, kube.NameOf(role), func(r *rbacv1.ClusterRole) bool {
+					r.Rules = rules
+					return true
+				})
 			})
 			failed = errors.Join(failed, err)
 		}
@@ -66,7 +73,8 @@ func (a *Authorizer) writeAggregates(ctx context.Context, store *raftstore.Store
 }
 
 func isSameRule(a, b rbacv1.PolicyRule) bool {
-	return slices.Equal(a.Verbs, b.Verbs) && slices.Equal(a.APIGroups, b.APIGroups) && slices.Equal(a.Resources, b.Resources) &&
+	return slices.Equal(a.Verbs, b.Verbs) && slices.Equal(a.APIGroups, b.APIGroups) &&
+		slices.Equal(a.Resources, b.Resources) &&
 		slices.Equal(a.ResourceNames, b.ResourceNames) && slices.Equal(a.NonResourceURLs, b.NonResourceURLs)
 }
 
@@ -79,7 +87,8 @@ func appendMissing[T any](to, more []T, isSame func(T, T) bool) []T {
 	return to
 }
 
-// gatherRules goes through other aggregates to the rules that somebody has written. So a circle of roles keeps none that is gone.
+// gatherRules goes through other aggregates to the rules that somebody has written. So a circle of roles keeps none
+// that is gone.
 func gatherRules(all []*rbacv1.ClusterRole, into *rbacv1.ClusterRole) (rules []rbacv1.PolicyRule) {
 	reached := []*rbacv1.ClusterRole{into}
 	for i := 0; i < len(reached); i++ {

@@ -21,7 +21,11 @@ const (
 )
 
 func permit(verbs, group, resources string) rbacv1.PolicyRule {
-	return rbacv1.PolicyRule{Verbs: strings.Fields(verbs), APIGroups: []string{group}, Resources: strings.Fields(resources)}
+	return rbacv1.PolicyRule{
+		Verbs:     strings.Fields(verbs),
+		APIGroups: []string{group},
+		Resources: strings.Fields(resources),
+	}
 }
 
 func permitPaths(verb, paths string) rbacv1.PolicyRule {
@@ -43,7 +47,9 @@ func newRole(name, partOf string, rules ...rbacv1.PolicyRule) *rbacv1.ClusterRol
 		role.Labels = map[string]string{aggregateTo + partOf: "true"}
 	}
 	if rules == nil {
-		role.AggregationRule = &rbacv1.AggregationRule{ClusterRoleSelectors: []metav1.LabelSelector{{MatchLabels: map[string]string{aggregateTo + name: "true"}}}}
+		role.AggregationRule = &rbacv1.AggregationRule{
+			ClusterRoleSelectors: []metav1.LabelSelector{{MatchLabels: map[string]string{aggregateTo + name: "true"}}},
+		}
 	}
 	return role
 }
@@ -51,31 +57,46 @@ func newRole(name, partOf string, rules ...rbacv1.PolicyRule) *rbacv1.ClusterRol
 // defaultRoles are those of Kubernetes that users and charts name. Those of its own programs have no use here.
 func defaultRoles() []*rbacv1.ClusterRole {
 	const (
-		sets, scales = "daemonsets deployments replicasets statefulsets", " deployments/scale replicasets/scale statefulsets/scale"
-		core, plain  = "persistentvolumeclaims pods replicationcontrollers services", " configmaps events replicationcontrollers/scale serviceaccounts"
-		health       = "/healthz /livez /readyz /version /version/"
+		sets, scales = "daemonsets deployments replicasets statefulsets",
+			" deployments/scale replicasets/scale statefulsets/scale"
+		core, plain = "persistentvolumeclaims pods replicationcontrollers services",
+			" configmaps events replicationcontrollers/scale serviceaccounts"
+		health = "/healthz /livez /readyz /version /version/"
 	)
 	return []*rbacv1.ClusterRole{
-		newRole("cluster-admin", "", everything()...), newRole("admin", ""), newRole("edit", "admin"), newRole("view", "edit"),
+		newRole("cluster-admin", "", everything()...),
+		newRole("admin", ""),
+		newRole("edit", "admin"),
+		newRole("view", "edit"),
 		newRole("system:aggregate-to-admin", "admin",
-			permit(read+" "+write, rbacv1.GroupName, "rolebindings roles"), permit("create", "authorization.k8s.io", "localsubjectaccessreviews")),
+			permit(read+" "+write, rbacv1.GroupName, "rolebindings roles"),
+			permit("create", "authorization.k8s.io", "localsubjectaccessreviews")),
 		newRole("system:aggregate-to-edit", "edit",
-			permit(read+" "+write, "", "pods/attach pods/exec pods/portforward pods/proxy secrets services/proxy"), permit(write, "", core+plain),
+			permit(read+" "+write, "", "pods/attach pods/exec pods/portforward pods/proxy secrets services/proxy"),
+			permit(write, "", core+plain),
 			permit("create", "", "pods/eviction serviceaccounts/token"), permit("impersonate", "", "serviceaccounts"),
-			permit(write, "apps", sets+scales), permit(write, "autoscaling", "horizontalpodautoscalers"), permit(write, "batch", "cronjobs jobs"),
+			permit(write, "apps", sets+scales), permit(write, "autoscaling", "horizontalpodautoscalers"),
+			permit(write, "batch", "cronjobs jobs"),
 			permit(read+" "+write, "coordination.k8s.io", "leases"), permit(write, "events.k8s.io", "events"),
-			permit(write, "networking.k8s.io", "ingresses networkpolicies"), permit(write, "policy", "poddisruptionbudgets")),
+			permit(write, "networking.k8s.io", "ingresses networkpolicies"),
+			permit(write, "policy", "poddisruptionbudgets")),
 		newRole("system:aggregate-to-view", "view",
 			permit(read, "", withStatus(core+" namespaces resourcequotas")+plain+" endpoints limitranges pods/log"),
-			permit(read, "apps", withStatus(sets)+scales+" controllerrevisions"), permit(read, "autoscaling", withStatus("horizontalpodautoscalers")),
-			permit(read, "batch", withStatus("cronjobs jobs")), permit(read, "discovery.k8s.io", "endpointslices"), permit(read, "events.k8s.io", "events"),
-			permit(read, "metrics.k8s.io", "nodes pods"), permit(read, "networking.k8s.io", withStatus("ingresses")+"networkpolicies"),
+			permit(read, "apps", withStatus(sets)+scales+" controllerrevisions"),
+			permit(read, "autoscaling", withStatus("horizontalpodautoscalers")),
+			permit(read, "batch", withStatus("cronjobs jobs")), permit(read, "discovery.k8s.io", "endpointslices"),
+			permit(read, "events.k8s.io", "events"),
+			permit(read, "metrics.k8s.io", "nodes pods"),
+			permit(read, "networking.k8s.io", withStatus("ingresses")+"networkpolicies"),
 			permit(read, "policy", withStatus("poddisruptionbudgets"))),
-		newRole("system:auth-delegator", "", permit("create", "authentication.k8s.io", "tokenreviews"), permit("create", "authorization.k8s.io", "subjectaccessreviews")),
+		newRole("system:auth-delegator", "", permit("create", "authentication.k8s.io", "tokenreviews"),
+			permit("create", "authorization.k8s.io", "subjectaccessreviews")),
 		newRole("system:basic-user", "",
-			permit("create", "authentication.k8s.io", "selfsubjectreviews"), permit("create", "authorization.k8s.io", "selfsubjectaccessreviews selfsubjectrulesreviews")),
+			permit("create", "authentication.k8s.io", "selfsubjectreviews"),
+			permit("create", "authorization.k8s.io", "selfsubjectaccessreviews selfsubjectrulesreviews")),
 		newRole("system:discovery", "", permitPaths("get", "/api /api/* /apis /apis/* /openapi /openapi/* "+health)),
-		newRole("system:service-account-issuer-discovery", "", permitPaths("get", "/.well-known/openid-configuration /openid/v1/jwks")),
+		newRole("system:service-account-issuer-discovery",
+			"", permitPaths("get", "/.well-known/openid-configuration /openid/v1/jwks")),
 	}
 }
 
@@ -99,17 +120,24 @@ func (a *Authorizer) PutDefaultsTx(tx *raftstore.Tx) (failed error) {
 			return mendDefault(&role.ObjectMeta, &role.Rules, gatherRules(all, wanted), isSameRule)
 		}))
 		if group := defaultGroups[wanted.Name]; group != "" {
-			failed = cmp.Or(failed, registry.EnsureTx(tx, a.clusterBindings, name, func(b *rbacv1.ClusterRoleBinding) bool {
-				ref := rbacv1.RoleRef{APIGroup: rbacv1.GroupName, Kind: "ClusterRole", Name: wanted.Name}
-				subjects := []rbacv1.Subject{{APIGroup: rbacv1.GroupName, Kind: rbacv1.GroupKind, Name: group}}
-				b.RoleRef = cmp.Or(b.RoleRef, ref)
-				return b.RoleRef == ref && mendDefault(&b.ObjectMeta, &b.Subjects, subjects, func(a, b rbacv1.Subject) bool { return a == b })
-			}))
+			failed = cmp.Or(failed, registry.EnsureTx(tx, a.clusterBindings, name,
+				func(b *rbacv1.ClusterRoleBinding) bool {
+					ref := rbacv1.RoleRef{APIGroup: rbacv1.GroupName, Kind: "ClusterRole", Name: wanted.Name}
+					subjects := []rbacv1.Subject{{APIGroup: rbacv1.GroupName, Kind: rbacv1.GroupKind, Name: group}}
+					b.RoleRef = cmp.Or(b.RoleRef, ref)
+					return b.RoleRef == ref &&
+						mendDefault(&b.ObjectMeta, &b.Subjects, subjects, func(a, b rbacv1.Subject) bool {
+							return a == b
+						})
+				}))
 		}
 	}
 	// The charts of webhooks bind this one.
 	const configMap = "extension-apiserver-authentication"
-	return cmp.Or(failed, registry.EnsureTx(tx, a.roles, kube.Name{Namespace: metav1.NamespaceSystem, Name: configMap + "-reader"}, func(role *rbacv1.Role) bool {
+	return cmp.Or(failed, registry.EnsureTx(tx, a.roles, kube.Name{
+		Namespace: metav1.NamespaceSystem,
+		Name:      configMap + "-reader",
+	}, func(role *rbacv1.Role) bool {
 		rule := permit(read, "", "configmaps")
 		rule.ResourceNames = []string{configMap}
 		return mendDefault(&role.ObjectMeta, &role.Rules, []rbacv1.PolicyRule{rule}, isSameRule)

@@ -22,13 +22,21 @@ const maxComparison = 2 * time.Second
 // RefuseEscalation is admission. Users give only what they have, unless they may "escalate" or "bind" the role.
 func (a *Authorizer) RefuseEscalation(ctx context.Context, c *kube.Change) error {
 	isBinding := c.Type == a.bindings || c.Type == a.clusterBindings
-	if !isBinding && c.Type != a.roles && c.Type != a.clusterRoles || c.User.Name == "" || slices.Contains(c.User.Groups, authn.Masters) || grantsTheSame(c) {
+	if !isBinding && c.Type != a.roles && c.Type != a.clusterRoles || c.User.Name == "" ||
+		slices.Contains(c.User.Groups, authn.Masters) || grantsTheSame(c) {
 		return nil
 	} else if err := a.registry.Sync(ctx); err != nil {
 		return err
 	}
 	o := kube.As[object](c.New)
-	waiver := &kube.Request{User: c.User, Verb: "escalate", Group: rbacv1.GroupName, Resource: c.Type.Plural, Namespace: c.Name.Namespace, Name: c.Name.Name}
+	waiver := &kube.Request{
+		User:      c.User,
+		Verb:      "escalate",
+		Group:     rbacv1.GroupName,
+		Resource:  c.Type.Plural,
+		Namespace: c.Name.Namespace,
+		Name:      c.Name.Name,
+	}
 	if isBinding {
 		waiver.Verb, waiver.Resource, waiver.Name = "bind", strings.ToLower(o.RoleRef.Kind)+"s", o.RoleRef.Name
 	}
@@ -56,10 +64,12 @@ func (a *Authorizer) RefuseEscalation(ctx context.Context, c *kube.Change) error
 		return err
 	}
 	missing.Namespace = c.Name.Namespace
-	return c.Forbid("user %q is attempting to grant RBAC permissions not currently held: %s", c.User.Name, describeRequest(missing))
+	return c.Forbid("user %q is attempting to grant RBAC permissions not currently held: %s",
+		c.User.Name, describeRequest(missing))
 }
 
 // grantsTheSame counts labels, by which a role is gathered into others.
 func grantsTheSame(c *kube.Change) bool {
-	return c.Old != nil && maps.Equal(c.Old.GetLabels(), c.New.GetLabels()) && reflect.DeepEqual(kube.Without(c.Old, "metadata"), kube.Without(c.New, "metadata"))
+	return c.Old != nil && maps.Equal(c.Old.GetLabels(), c.New.GetLabels()) &&
+		reflect.DeepEqual(kube.Without(c.Old, "metadata"), kube.Without(c.New, "metadata"))
 }

@@ -55,13 +55,22 @@ type Grant struct {
 // New needs types that have their views.
 func New(r *registry.Registry, catalog kube.Catalog) *Authorizer {
 	find := func(kind string) *kube.Type { return catalog.Kind(rbacv1.GroupName, kind) }
-	a := &Authorizer{registry: r, roles: find("Role"), clusterRoles: find("ClusterRole"), bindings: find("RoleBinding"), clusterBindings: find("ClusterRoleBinding")}
-	a.index = storage.Memoize(r.Store, a.buildIndex, a.roles.View, a.clusterRoles.View, a.bindings.View, a.clusterBindings.View)
+	a := &Authorizer{
+		registry:        r,
+		roles:           find("Role"),
+		clusterRoles:    find("ClusterRole"),
+		bindings:        find("RoleBinding"),
+		clusterBindings: find("ClusterRoleBinding"),
+	}
+	a.index = storage.Memoize(r.Store, a.buildIndex, a.roles.View, a.clusterRoles.View, a.bindings.View,
+		a.clusterBindings.View)
 	return a
 }
 
 func (a *Authorizer) buildIndex(ctx context.Context) (index, error) {
-	x, decoded, rev := index{map[kube.Name][]rbacv1.PolicyRule{}, map[grantee][]Grant{}}, make(map[*kube.Entry]*object, len(a.decoded)), a.registry.Revision()
+	x := index{map[kube.Name][]rbacv1.PolicyRule{}, map[grantee][]Grant{}}
+	decoded := make(map[*kube.Entry]*object, len(a.decoded))
+	rev := a.registry.Revision()
 	for _, t := range []*kube.Type{a.roles, a.clusterRoles, a.bindings, a.clusterBindings} {
 		for e, err := range a.registry.Scan(ctx, t.View, rev, "", "") {
 			if err != nil {
@@ -136,8 +145,8 @@ func (a *Authorizer) FindGrant(ctx context.Context, q *kube.Request) (*Grant, er
 	return nil, err
 }
 
-// Authorize returns nil, a Forbidden, or an error of the store. It catches up before it refuses, since another server may just have
-// taken the binding.
+// Authorize returns nil, a Forbidden, or an error of the store. It catches up before it refuses, since another server
+// may just have taken the binding.
 func (a *Authorizer) Authorize(ctx context.Context, q *kube.Request) error {
 	if g, err := a.FindGrant(ctx, q); g != nil || err != nil {
 		return err
@@ -149,7 +158,8 @@ func (a *Authorizer) Authorize(ctx context.Context, q *kube.Request) error {
 		return err
 	}
 	//nolint:staticcheck // clients look for this text
-	return apierrors.NewForbidden(schema.GroupResource{Group: q.Group, Resource: q.Resource}, q.Name, fmt.Errorf("User %q cannot %s", q.User.Name, describeRequest(q)))
+	return apierrors.NewForbidden(schema.GroupResource{Group: q.Group, Resource: q.Resource}, q.Name,
+		fmt.Errorf("User %q cannot %s", q.User.Name, describeRequest(q)))
 }
 
 func describeRequest(q *kube.Request) string {

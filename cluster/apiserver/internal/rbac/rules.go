@@ -36,15 +36,18 @@ func ruleAllows(rule *rbacv1.PolicyRule, q *kube.Request) bool {
 		return false
 	} else if q.Resource == "" {
 		return slices.ContainsFunc(rule.NonResourceURLs, func(url string) bool {
-			return url == q.Path || strings.HasSuffix(url, "*") && strings.HasPrefix(q.Path, strings.TrimRight(url, "*"))
+			return url == q.Path || strings.HasSuffix(url, "*") &&
+				strings.HasPrefix(q.Path, strings.TrimRight(url, "*"))
 		})
 	}
-	return matchesAny(rule.APIGroups, q.Group) && (len(rule.ResourceNames) == 0 || q.Name != "" && slices.Contains(rule.ResourceNames, q.Name)) &&
-		(matchesAny(rule.Resources, resourceOf(q)) || q.Subresource != "" && slices.Contains(rule.Resources, "*/"+q.Subresource))
+	return matchesAny(rule.APIGroups, q.Group) &&
+		(len(rule.ResourceNames) == 0 || q.Name != "" && slices.Contains(rule.ResourceNames, q.Name)) &&
+		(matchesAny(rule.Resources, resourceOf(q)) ||
+			q.Subresource != "" && slices.Contains(rule.Resources, "*/"+q.Subresource))
 }
 
-// findUncovered returns a request that the granted rules permit and the held ones do not, or nil. A "*" is asked for as it is, and only a
-// "*" permits that. A rule is the product of its lists, so ctx bounds the search.
+// findUncovered returns a request that the granted rules permit and the held ones do not, or nil. A "*" is asked for as
+// it is, and only a "*" permits that. A rule is the product of its lists, so ctx bounds the search.
 func findUncovered(ctx context.Context, held, granted []rbacv1.PolicyRule) (*kube.Request, error) {
 	for _, rule := range granted {
 		for q := range expandRule(rule) {

@@ -9,8 +9,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// EnsureTx is for the objects that the server needs whatever admission says. T is one of Kubernetes' Go types. mend gets the object, which
-// is empty if there is none, fills in the defaults too, and reports whether it has changed one that exists.
+// EnsureTx is for the objects that the server needs whatever admission says. T is one of Kubernetes' Go types. mend
+// gets the object, which is empty if there is none, fills in the defaults too, and reports whether it has changed one
+// that exists.
 func EnsureTx[T any](tx *raftstore.Tx, t *kube.Type, name kube.Name, mend func(*T) bool) error {
 	old, err := t.View.Read(kube.TxReader{Tx: tx}, name)
 	if err != nil {

@@ -22,7 +22,8 @@ import (
 
 func checkPreconditions(c *kube.Change, uid types.UID, version string) error {
 	if has := kube.Field[string](c.Old, "metadata", "uid"); uid != "" && string(uid) != has {
-		return apierrors.NewConflict(c.Type.GroupResource(), c.Name.Name, fmt.Errorf("the UID in the precondition is %.40q, and the object has %q", uid, has))
+		return apierrors.NewConflict(c.Type.GroupResource(), c.Name.Name,
+			fmt.Errorf("the UID in the precondition is %.40q, and the object has %q", uid, has))
 	} else if c.Old != nil && version != "" && version != c.Old.GetResourceVersion() {
 		return apierrors.NewConflict(c.Type.GroupResource(), c.Name.Name, storage.ErrStale)
 	}
@@ -31,7 +32,10 @@ func checkPreconditions(c *kube.Change, uid types.UID, version string) error {
 
 // keepOwnMetadata undoes what others have written of the fields that are the server's.
 func keepOwnMetadata(c *kube.Change) {
-	for _, member := range []string{"uid", "resourceVersion", "generation", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"} {
+	for _, member := range []string{
+		"uid", "resourceVersion", "generation", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds",
+		"selfLink",
+	} {
 		kube.SetField(c.New, kube.Field[any](c.Old, "metadata", member), "metadata", member)
 	}
 	c.New.SetNamespace(c.Name.Namespace)
@@ -147,7 +151,8 @@ func validateObject(ctx context.Context, c *kube.Change) field.ErrorList {
 		return apivalidation.NameIsDNSSubdomain(name, isPrefix)
 	}, path)
 	if c.Old != nil && c.Old.GetDeletionTimestamp() != nil {
-		errs = append(errs, apivalidation.ValidateNoNewFinalizers(meta.Finalizers, c.Old.GetFinalizers(), path.Child("finalizers"))...)
+		errs = append(errs, apivalidation.ValidateNoNewFinalizers(meta.Finalizers, c.Old.GetFinalizers(),
+			path.Child("finalizers"))...)
 	}
 	if t.Validate != nil {
 		errs = append(errs, t.Validate(ctx, c)...)
@@ -155,7 +160,8 @@ func validateObject(ctx context.Context, c *kube.Change) field.ErrorList {
 	return errs
 }
 
-// isUnchanged ignores when fields were last managed. Otherwise applying "1000m" to "1" would wake its controller, again and again.
+// isUnchanged ignores when fields were last managed. Otherwise applying "1000m" to "1" would wake its controller, again
+// and again.
 func isUnchanged(old, o *kube.Object) bool {
 	if !reflect.DeepEqual(kube.Without(old, "metadata"), kube.Without(o, "metadata")) {
 		return false
@@ -165,8 +171,10 @@ func isUnchanged(old, o *kube.Object) bool {
 		for j := range meta.ManagedFields {
 			meta.ManagedFields[j].Time = nil
 		}
-		slices.SortFunc(meta.ManagedFields, func(a, b metav1.ManagedFieldsEntry) int { // they are in the order of their times
-			return cmp.Or(cmp.Compare(a.Manager, b.Manager), cmp.Compare(a.Operation, b.Operation), cmp.Compare(a.Subresource, b.Subresource))
+		slices.SortFunc(meta.ManagedFields, func(a, b metav1.ManagedFieldsEntry) int {
+			// They are in the order of their times.
+			return cmp.Or(cmp.Compare(a.Manager, b.Manager), cmp.Compare(a.Operation, b.Operation),
+				cmp.Compare(a.Subresource, b.Subresource))
 		})
 		encoded[i] = kube.Encode(meta)
 	}

@@ -1,5 +1,5 @@
-// Package registry has the rules of writing that hold for all kinds: metadata, subresources, finalizers, conflicts, and the order of
-// admission. Requests and the server's own controllers both go through it.
+// Package registry has the rules of writing that hold for all kinds: metadata, subresources, finalizers, conflicts, and
+// the order of admission. Requests and the server's own controllers both go through it.
 package registry
 
 import (
@@ -24,8 +24,8 @@ type Registry struct {
 	// Catalog returns the types as of the replica.
 	Catalog func(context.Context) (kube.Catalog, error)
 
-	// Admission sees each creation, update and deletion, in this order, and again if the object has changed meanwhile. Who changes New
-	// leaves it normalized.
+	// Admission sees each creation, update and deletion, in this order, and again if the object has changed meanwhile.
+	// Who changes New leaves it normalized.
 	Mutate, Validate []func(context.Context, *kube.Change) error
 	InTransaction    []func(*raftstore.Tx, *kube.Change) error
 }
@@ -61,7 +61,9 @@ func (r *Registry) Create(ctx context.Context, t *kube.Type, o *kube.Object) (*k
 }
 
 // Update is for the server's own changes. edit may run several times. Errors: NotFound, and its own.
-func (r *Registry) Update(ctx context.Context, t *kube.Type, name kube.Name, opts kube.Options, edit func(*kube.Object) error) (*kube.Entry, error) {
+func (r *Registry) Update(
+	ctx context.Context, t *kube.Type, name kube.Name, opts kube.Options, edit func(*kube.Object) error,
+) (*kube.Entry, error) {
 	return r.Put(ctx, t, name, opts, func(old *kube.Object) (*kube.Object, error) {
 		if old == nil {
 			return nil, errNotFound(t, name)
@@ -95,9 +97,16 @@ func (r *Registry) Post(ctx context.Context, t *kube.Type, o *kube.Object, opts 
 	}
 }
 
-// Put replaces or creates an object by the normalized one that next returns. That gets nil if there is none, must not modify what it
-// gets, and may run several times. Errors: Conflict if its result names another resourceVersion or UID, and its own.
-func (r *Registry) Put(ctx context.Context, t *kube.Type, name kube.Name, opts kube.Options, next func(old *kube.Object) (*kube.Object, error)) (*kube.Entry, error) {
+// Put replaces or creates an object by the normalized one that next returns. That gets nil if there is none, must not
+// modify what it gets, and may run several times. Errors: Conflict if its result names another resourceVersion or UID,
+// and its own.
+func (r *Registry) Put(
+	ctx context.Context,
+	t *kube.Type,
+	name kube.Name,
+	opts kube.Options,
+	next func(old *kube.Object) (*kube.Object, error),
+) (*kube.Entry, error) {
 	return r.untilCurrent(ctx, t, name, func(current *kube.Entry) (_ *kube.Entry, err error) {
 		c := &kube.Change{Options: opts, Type: t, Name: name, Old: current.Object()}
 		c.New, err = next(c.Old)
@@ -111,19 +120,31 @@ func (r *Registry) Put(ctx context.Context, t *kube.Type, name kube.Name, opts k
 	})
 }
 
-// Delete returns the object's last state, and whether it is gone. It stays while something holds it. Errors: NotFound, Conflict.
-func (r *Registry) Delete(ctx context.Context, t *kube.Type, name kube.Name, opts kube.Options, how metav1.DeleteOptions) (_ *kube.Entry, isGone bool, _ error) {
+// Delete returns the object's last state, and whether it is gone. It stays while something holds it. Errors: NotFound,
+// Conflict.
+func (r *Registry) Delete(
+	ctx context.Context, t *kube.Type, name kube.Name, opts kube.Options, how metav1.DeleteOptions,
+) (_ *kube.Entry, isGone bool, _ error) {
 	if errs := metavalidation.ValidateDeleteOptions(&how); len(errs) > 0 {
-		return nil, false, apierrors.NewInvalid(schema.GroupKind{Group: metav1.GroupName, Kind: "DeleteOptions"}, "", errs)
+		return nil, false, apierrors.NewInvalid(schema.GroupKind{Group: metav1.GroupName, Kind: "DeleteOptions"},
+			"", errs)
 	}
 	opts.DryRun = opts.DryRun || len(how.DryRun) > 0
 	last, err := r.untilCurrent(ctx, t, name, func(current *kube.Entry) (*kube.Entry, error) {
 		if current == nil {
 			return nil, errNotFound(t, name)
 		}
-		c := &kube.Change{Options: opts, Type: t, Name: name, Old: current.Object(), New: current.Object(), Delete: &how}
+		c := &kube.Change{
+			Options: opts,
+			Type:    t,
+			Name:    name,
+			Old:     current.Object(),
+			New:     current.Object(),
+			Delete:  &how,
+		}
 		if p := how.Preconditions; p != nil {
-			if err := checkPreconditions(c, *cmp.Or(p.UID, new(types.UID)), *cmp.Or(p.ResourceVersion, new(string))); err != nil {
+			err := checkPreconditions(c, *cmp.Or(p.UID, new(types.UID)), *cmp.Or(p.ResourceVersion, new(string)))
+			if err != nil {
 				return nil, err
 			}
 		}
@@ -137,8 +158,11 @@ func (r *Registry) Delete(ctx context.Context, t *kube.Type, name kube.Name, opt
 	return last, isGone, err
 }
 
-// untilCurrent repeats a write that another has overtaken. Admission may call webhooks, so it cannot be within the transaction.
-func (r *Registry) untilCurrent(ctx context.Context, t *kube.Type, name kube.Name, write func(current *kube.Entry) (*kube.Entry, error)) (*kube.Entry, error) {
+// untilCurrent repeats a write that another has overtaken. Admission may call webhooks, so it cannot be within the
+// transaction.
+func (r *Registry) untilCurrent(
+	ctx context.Context, t *kube.Type, name kube.Name, write func(current *kube.Entry) (*kube.Entry, error),
+) (*kube.Entry, error) {
 	for {
 		if err := r.Sync(ctx); err != nil {
 			return nil, err
@@ -209,7 +233,15 @@ func (r *Registry) commitChange(ctx context.Context, c *kube.Change) (*kube.Entr
 		if err != nil {
 			return nil, err
 		}
-		stored = kube.Change{Options: c.Options, Type: t, Name: c.Name, New: objects[0], Old: append(objects, nil)[1], Delete: c.Delete, Remove: c.Remove}
+		stored = kube.Change{
+			Options: c.Options,
+			Type:    t,
+			Name:    c.Name,
+			New:     objects[0],
+			Old:     append(objects, nil)[1],
+			Delete:  c.Delete,
+			Remove:  c.Remove,
+		}
 	}
 	e, err := r.Commit(ctx, &stored, func(tx *raftstore.Tx) error {
 		for _, admit := range r.InTransaction {

@@ -40,13 +40,21 @@ func acceptedTypes(r *http.Request) iter.Seq2[string, map[string]string] {
 func negotiateFormat(r *http.Request, q *kube.Request, hasOtherForms bool) (format, error) {
 	for media, params := range acceptedTypes(r) {
 		as := strings.TrimSuffix(params["as"], "List")
-		f := format{media == "application/yaml" && q.Verb != "watch", as == "Table", as == "PartialObjectMetadata", params["g"] + "/" + params["v"]}
-		isKnownForm := (f.isTable || f.isPartial) && hasOtherForms && (f.apiVersion == "meta.k8s.io/v1" || f.apiVersion == "meta.k8s.io/v1beta1")
-		if (f.isYAML || media == "application/json" || media == "application/*" || media == "*/*") && (as == "" || isKnownForm) {
+		f := format{
+			media == "application/yaml" && q.Verb != "watch",
+			as == "Table",
+			as == "PartialObjectMetadata",
+			params["g"] + "/" + params["v"],
+		}
+		isKnownForm := (f.isTable || f.isPartial) && hasOtherForms &&
+			(f.apiVersion == "meta.k8s.io/v1" || f.apiVersion == "meta.k8s.io/v1beta1")
+		if (f.isYAML || media == "application/json" || media == "application/*" || media == "*/*") &&
+			(as == "" || isKnownForm) {
 			return f, nil
 		}
 	}
-	return format{}, kube.NewError(http.StatusNotAcceptable, metav1.StatusReasonNotAcceptable, "only these media types are served: application/json, application/yaml")
+	return format{}, kube.NewError(http.StatusNotAcceptable, metav1.StatusReasonNotAcceptable,
+		"only these media types are served: application/json, application/yaml")
 }
 
 var quotedText = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
@@ -101,7 +109,8 @@ func (c *call) encodeEntry(e *kube.Entry, withColumns bool) []byte {
 }
 
 func (c *call) encodeMetadata(e *kube.Entry) []byte {
-	return fmt.Appendf(nil, `{"kind":"PartialObjectMetadata","apiVersion":%q,"metadata":%s}`, c.format.apiVersion, e.MetaJSON())
+	return fmt.Appendf(nil, `{"kind":"PartialObjectMetadata","apiVersion":%q,"metadata":%s}`, c.format.apiVersion,
+		e.MetaJSON())
 }
 
 func (c *call) sendList(entries []*kube.Entry, meta metav1.ListMeta) error {
@@ -112,17 +121,25 @@ func (c *call) sendList(entries []*kube.Entry, meta metav1.ListMeta) error {
 		kind, apiVersion = "PartialObjectMetadataList", c.format.apiVersion
 	}
 	parts, comma := make([][]byte, 0, 2*len(entries)+2), []byte(",")
-	parts = append(parts, fmt.Appendf(nil, `{"kind":%q,"apiVersion":%q,"metadata":%s,"items":[`, kind, apiVersion, kube.Encode(meta)))
+	parts = append(parts, fmt.Appendf(nil, `{"kind":%q,"apiVersion":%q,"metadata":%s,"items":[`, kind, apiVersion,
+		kube.Encode(meta)))
 	for i, e := range entries {
 		parts = append(parts, comma[:min(i, 1)], c.encodeEntry(e, false))
 	}
 	return c.sendJSON(http.StatusOK, append(parts, []byte("]}"))...)
 }
 
-var plainColumns = []metav1.TableColumnDefinition{{Name: "Name", Type: "string", Format: "name"}, {Name: "Age", Type: "string"}}
+var plainColumns = []metav1.TableColumnDefinition{
+	{Name: "Name", Type: "string", Format: "name"},
+	{Name: "Age", Type: "string"},
+}
 
 func (c *call) encodeTable(entries []*kube.Entry, meta metav1.ListMeta, withColumns bool) []byte {
-	table := metav1.Table{TypeMeta: metav1.TypeMeta{Kind: "Table", APIVersion: c.format.apiVersion}, ListMeta: meta, Rows: make([]metav1.TableRow, len(entries))}
+	table := metav1.Table{
+		TypeMeta: metav1.TypeMeta{Kind: "Table", APIVersion: c.format.apiVersion},
+		ListMeta: meta,
+		Rows:     make([]metav1.TableRow, len(entries)),
+	}
 	if withColumns && c.t.Cells != nil {
 		table.ColumnDefinitions = c.t.Columns
 	} else if withColumns {

@@ -31,7 +31,8 @@ func (c *call) applyObject(ctx context.Context, data []byte) error {
 		return err
 	}
 	return c.replaceObject(ctx, true, func(old *kube.Object) (*kube.Object, error) {
-		merged, err := fields.Apply(cmp.Or(old, c.t.Empty()).DeepCopy(), applied.DeepCopy(), c.managerName(), c.q.Flag("force"))
+		merged, err := fields.Apply(cmp.Or(old, c.t.Empty()).DeepCopy(), applied.DeepCopy(), c.managerName(),
+			c.q.Flag("force"))
 		if _, hasStatus := errors.AsType[*apierrors.StatusError](err); hasStatus {
 			return nil, err
 		} else if err != nil {
@@ -42,7 +43,8 @@ func (c *call) applyObject(ctx context.Context, data []byte) error {
 	})
 }
 
-// trackFields returns the object that an update leads to, whose client manages the fields that it has changed. old may be nil.
+// trackFields returns the object that an update leads to, whose client manages the fields that it has changed. old may
+// be nil.
 func (c *call) trackFields(old, o *kube.Object) (*kube.Object, error) {
 	if c.scale != nil {
 		o = withScale(c.scale, old.DeepCopy(), o, kube.Field[int64](o, "spec", "replicas"))
@@ -89,9 +91,12 @@ func (c *call) fieldManager() (_ *managedfields.FieldManager, err error) {
 	} else if t.HasStatus() && key.subresource == "" {
 		unwritten.Insert(fieldpath.MakePathOrDie("status"))
 	}
-	filters := map[fieldpath.APIVersion]fieldpath.Filter{fieldpath.APIVersion(t.GroupVersion().String()): fieldpath.NewExcludeSetFilter(unwritten)}
+	filters := map[fieldpath.APIVersion]fieldpath.Filter{
+		fieldpath.APIVersion(t.GroupVersion().String()): fieldpath.NewExcludeSetFilter(unwritten),
+	}
 	scheme := oneVersion{t: t}
-	fields, err := managedfields.NewDefaultCRDFieldManager(structure, scheme, scheme, scheme, t.GroupVersionKind, t.GroupVersion(), key.subresource, filters)
+	fields, err := managedfields.NewDefaultCRDFieldManager(structure, scheme, scheme, scheme, t.GroupVersionKind,
+		t.GroupVersion(), key.subresource, filters)
 	if err == nil {
 		t.Memo.Store(key, fields)
 	}

@@ -28,7 +28,11 @@ const maxBodyBytes = 3 << 20
 
 func (c *call) parseWriteOptions() error {
 	query := c.q.Query
-	opts := metav1.CreateOptions{DryRun: query["dryRun"], FieldManager: query.Get("fieldManager"), FieldValidation: query.Get("fieldValidation")}
+	opts := metav1.CreateOptions{
+		DryRun:          query["dryRun"],
+		FieldManager:    query.Get("fieldManager"),
+		FieldValidation: query.Get("fieldValidation"),
+	}
 	if errs := metavalidation.ValidateCreateOptions(&opts); len(errs) > 0 {
 		return badRequest("%v", errs.ToAggregate())
 	}
@@ -51,7 +55,9 @@ func errMediaType(media string, accepted ...string) error {
 }
 
 // decodeBody also returns a complaint for each field that is there twice. newValue may be nil.
-func decodeBody(media string, data []byte, newValue func() runtime.Object) (o *kube.Object, complaints []string, err error) {
+func decodeBody(
+	media string, data []byte, newValue func() runtime.Object,
+) (o *kube.Object, complaints []string, err error) {
 	switch {
 	case media == "application/json":
 		o, complaints, err = decodeJSON(data)
@@ -127,7 +133,8 @@ func sizeOfYAML(value any) (size int64) {
 func decodeProtobuf(data []byte, into runtime.Object) (*kube.Object, error) {
 	var envelope runtime.Unknown
 	message, isMessage := into.(interface{ Unmarshal([]byte) error })
-	if data, found := bytes.CutPrefix(data, []byte("k8s\x00")); !found || !isMessage || envelope.Unmarshal(data) != nil {
+	if data, found := bytes.CutPrefix(data, []byte("k8s\x00")); !found || !isMessage ||
+		envelope.Unmarshal(data) != nil {
 		return nil, errors.New("it is not Kubernetes' protobuf")
 	} else if err := new(messageCount).add(envelope.Raw, reflect.TypeOf(into).Elem(), 0); err != nil {
 		return nil, err
@@ -158,9 +165,11 @@ func (c *call) readObject(t *kube.Type) (*kube.Object, error) {
 	return o, c.normalizeObject(t, o, complaints)
 }
 
-// decodeFlawless normalizes a body in one pass instead of three. It returns nil if there might be anything to say about it.
+// decodeFlawless normalizes a body in one pass instead of three. It returns nil if there might be anything to say about
+// it.
 func decodeFlawless(t *kube.Type, media string, data []byte) *kube.Object {
-	isWithinLimits := len(data) <= maxItems && bytes.Count(data, []byte("{"))+bytes.Count(data, []byte("[")) < kube.MaxDepth
+	isWithinLimits := len(data) <= maxItems &&
+		bytes.Count(data, []byte("{"))+bytes.Count(data, []byte("[")) < kube.MaxDepth
 	if t.SetDefaults == nil || media != "application/json" || !isWithinLimits || !bytes.HasPrefix(data, []byte("{")) {
 		return nil
 	}
@@ -171,7 +180,8 @@ func decodeFlawless(t *kube.Type, media string, data []byte) *kube.Object {
 	}
 	t.SetDefaults(value)
 	o := kube.From(value)
-	if apiVersion := t.GroupVersion().String(); o.Object == nil || cmp.Or(o.GetKind(), t.Kind) != t.Kind || cmp.Or(o.GetAPIVersion(), apiVersion) != apiVersion {
+	apiVersion := t.GroupVersion().String()
+	if o.Object == nil || cmp.Or(o.GetKind(), t.Kind) != t.Kind || cmp.Or(o.GetAPIVersion(), apiVersion) != apiVersion {
 		return nil
 	}
 	o.SetGroupVersionKind(t.GroupVersionKind)
@@ -179,8 +189,10 @@ func decodeFlawless(t *kube.Type, media string, data []byte) *kube.Object {
 }
 
 func (c *call) normalizeObject(t *kube.Type, o *kube.Object, duplicates []string) error {
-	if apiVersion := t.GroupVersion().String(); cmp.Or(o.GetKind(), t.Kind) != t.Kind || cmp.Or(o.GetAPIVersion(), apiVersion) != apiVersion && t == c.t {
-		return badRequest("the body is a %.80s of %.80s; must be a %s of %s", o.GetKind(), o.GetAPIVersion(), t.Kind, apiVersion)
+	apiVersion := t.GroupVersion().String()
+	if cmp.Or(o.GetKind(), t.Kind) != t.Kind || cmp.Or(o.GetAPIVersion(), apiVersion) != apiVersion && t == c.t {
+		return badRequest("the body is a %.80s of %.80s; must be a %s of %s",
+			o.GetKind(), o.GetAPIVersion(), t.Kind, apiVersion)
 	}
 	if countItems(o.Object) > maxItems { // after a patch
 		return badRequest("the object cannot be decoded: %v", errTooManyItems)
@@ -229,7 +241,9 @@ func (c *call) readDeleteOptions() (how metav1.DeleteOptions, _ error) {
 	}
 	if len(data) == 0 {
 		err = metav1.Convert_url_Values_To_v1_DeleteOptions(&c.q.Query, &how, nil)
-	} else if o, _, undecodable := decodeBody(media, data, func() runtime.Object { return &metav1.DeleteOptions{} }); undecodable != nil {
+	} else if o, _, undecodable := decodeBody(media, data, func() runtime.Object {
+		return &metav1.DeleteOptions{}
+	}); undecodable != nil {
 		return how, undecodable
 	} else {
 		how, err = c.decodeDeleteOptions(o)
@@ -240,7 +254,8 @@ func (c *call) readDeleteOptions() (how metav1.DeleteOptions, _ error) {
 	return how, nil
 }
 
-// decodeDeleteOptions takes from the query what the body does not say. A policy that was dropped would delete what is to be orphaned.
+// decodeDeleteOptions takes from the query what the body does not say. A policy that was dropped would delete what is
+// to be orphaned.
 func (c *call) decodeDeleteOptions(body *kube.Object) (how metav1.DeleteOptions, _ error) {
 	var inQuery metav1.DeleteOptions
 	unknown, err := kube.DecodeStrictly(kube.Encode(body.Object), &how)

@@ -19,7 +19,8 @@ import (
 
 const aggregated = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
 
-// serveDiscovery answers from the replica if there is no majority, so that clients get as far as the error of what they want.
+// serveDiscovery answers from the replica if there is no majority, so that clients get as far as the error of what they
+// want.
 func (s *Server) serveDiscovery(w http.ResponseWriter, r *http.Request, q *kube.Request) error {
 	if q.Verb != "get" {
 		return kube.NewError(http.StatusMethodNotAllowed, metav1.StatusReasonMethodNotAllowed, "discovery is only read")
@@ -32,13 +33,18 @@ func (s *Server) serveDiscovery(w http.ResponseWriter, r *http.Request, q *kube.
 		return err
 	}
 	parts := strings.Split(strings.Trim(q.Path, "/"), "/")
-	groups := slices.DeleteFunc(describeGroups(catalog), func(g apidiscoveryv2.APIGroupDiscovery) bool { return (g.Name == "") != (parts[0] == "api") })
+	groups := slices.DeleteFunc(describeGroups(catalog), func(g apidiscoveryv2.APIGroupDiscovery) bool {
+		return (g.Name == "") != (parts[0] == "api")
+	})
 	w.Header().Set("Vary", "Accept")
 	answer := findDocument(groups, parts, r.Host)
 	for _, params := range acceptedTypes(r) {
 		if len(parts) == 1 && params["as"] == "APIGroupDiscoveryList" && params["v"] == "v2" {
 			w.Header().Set("Content-Type", aggregated)
-			answer = apidiscoveryv2.APIGroupDiscoveryList{TypeMeta: metav1.TypeMeta{Kind: params["as"], APIVersion: "apidiscovery.k8s.io/v2"}, Items: groups}
+			answer = apidiscoveryv2.APIGroupDiscoveryList{
+				TypeMeta: metav1.TypeMeta{Kind: params["as"], APIVersion: "apidiscovery.k8s.io/v2"},
+				Items:    groups,
+			}
 		}
 	}
 	if answer == nil {
@@ -58,7 +64,10 @@ func findDocument(groups []apidiscoveryv2.APIGroupDiscovery, parts []string, hos
 			if gv.String() == wanted {
 				return listResources(gv, v.Resources)
 			}
-			group.Versions = append(group.Versions, metav1.GroupVersionForDiscovery{GroupVersion: gv.String(), Version: v.Version})
+			group.Versions = append(group.Versions, metav1.GroupVersionForDiscovery{
+				GroupVersion: gv.String(),
+				Version:      v.Version,
+			})
 		}
 		group.PreferredVersion = group.Versions[0]
 		if g.Name == wanted && wanted != "" {
@@ -71,7 +80,11 @@ func findDocument(groups []apidiscoveryv2.APIGroupDiscovery, parts []string, hos
 		return nil
 	} else if parts[0] == "api" {
 		addrs := []metav1.ServerAddressByClientCIDR{{ClientCIDR: "0.0.0.0/0", ServerAddress: host}}
-		return metav1.APIVersions{TypeMeta: metav1.TypeMeta{Kind: "APIVersions"}, Versions: []string{"v1"}, ServerAddressByClientCIDRs: addrs}
+		return metav1.APIVersions{
+			TypeMeta:                   metav1.TypeMeta{Kind: "APIVersions"},
+			Versions:                   []string{"v1"},
+			ServerAddressByClientCIDRs: addrs,
+		}
 	}
 	return all
 }
@@ -83,11 +96,21 @@ func listResources(gv schema.GroupVersion, resources []apidiscoveryv2.APIResourc
 	for _, r := range resources {
 		namespaced := r.Scope == apidiscoveryv2.ScopeNamespace
 		list.APIResources = append(list.APIResources, metav1.APIResource{
-			Name: r.Resource, SingularName: r.SingularResource, Namespaced: namespaced, Kind: r.ResponseKind.Kind, Verbs: r.Verbs,
-			ShortNames: r.ShortNames, Categories: r.Categories,
+			Name:         r.Resource,
+			SingularName: r.SingularResource,
+			Namespaced:   namespaced,
+			Kind:         r.ResponseKind.Kind,
+			Verbs:        r.Verbs,
+			ShortNames:   r.ShortNames,
+			Categories:   r.Categories,
 		})
 		for _, sub := range r.Subresources {
-			entry := metav1.APIResource{Name: r.Resource + "/" + sub.Subresource, Namespaced: namespaced, Kind: sub.ResponseKind.Kind, Verbs: sub.Verbs}
+			entry := metav1.APIResource{
+				Name:       r.Resource + "/" + sub.Subresource,
+				Namespaced: namespaced,
+				Kind:       sub.ResponseKind.Kind,
+				Verbs:      sub.Verbs,
+			}
 			if kind := sub.ResponseKind; kind.Group != gv.Group {
 				entry.Group, entry.Version = kind.Group, kind.Version
 			}
@@ -108,7 +131,8 @@ func describeGroups(catalog kube.Catalog) (groups []apidiscoveryv2.APIGroupDisco
 		resources[t.Group][t.Version] = append(resources[t.Group][t.Version], describeResource(t))
 	}
 	for i, g := range groups {
-		for _, v := range slices.Backward(slices.SortedFunc(maps.Keys(resources[g.Name]), kubeversion.CompareKubeAwareVersionStrings)) {
+		for _, v := range slices.Backward(slices.SortedFunc(maps.Keys(resources[g.Name]),
+			kubeversion.CompareKubeAwareVersionStrings)) {
 			groups[i].Versions = append(groups[i].Versions, apidiscoveryv2.APIVersionDiscovery{
 				Version: v, Resources: resources[g.Name][v], Freshness: apidiscoveryv2.DiscoveryFreshnessCurrent,
 			})
@@ -119,8 +143,13 @@ func describeGroups(catalog kube.Catalog) (groups []apidiscoveryv2.APIGroupDisco
 
 func describeResource(t *kube.Type) apidiscoveryv2.APIResourceDiscovery {
 	r := apidiscoveryv2.APIResourceDiscovery{
-		Resource: t.Plural, SingularResource: t.Singular, ResponseKind: new(metav1.GroupVersionKind(t.GroupVersionKind)), Scope: apidiscoveryv2.ScopeCluster,
-		Verbs: t.Verbs(), ShortNames: t.ShortNames, Categories: t.Categories,
+		Resource:         t.Plural,
+		SingularResource: t.Singular,
+		ResponseKind:     new(metav1.GroupVersionKind(t.GroupVersionKind)),
+		Scope:            apidiscoveryv2.ScopeCluster,
+		Verbs:            t.Verbs(),
+		ShortNames:       t.ShortNames,
+		Categories:       t.Categories,
 	}
 	if t.Namespaced {
 		r.Scope = apidiscoveryv2.ScopeNamespace
@@ -132,7 +161,11 @@ func describeResource(t *kube.Type) apidiscoveryv2.APIResourceDiscovery {
 		if sub.Scale != nil {
 			kind = scaleType.GroupVersionKind
 		}
-		r.Subresources = append(r.Subresources, apidiscoveryv2.APISubresourceDiscovery{Subresource: name, ResponseKind: new(metav1.GroupVersionKind(kind)), Verbs: verbsOf(sub)})
+		r.Subresources = append(r.Subresources, apidiscoveryv2.APISubresourceDiscovery{
+			Subresource:  name,
+			ResponseKind: new(metav1.GroupVersionKind(kind)),
+			Verbs:        verbsOf(sub),
+		})
 	}
 	return r
 }

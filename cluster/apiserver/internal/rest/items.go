@@ -48,8 +48,10 @@ func (n *messageCount) add(data []byte, t reflect.Type, depth int) error {
 		number, wireType, size := protowire.ConsumeField(data)
 		if size < 0 {
 			return protowire.ParseError(size)
-		} else if t.Kind() == reflect.Map && wireType != protowire.BytesType && (number != 2 || !reflect.Zero(t.Elem()).CanInt()) {
-			return errors.New("an entry of a map has a wrong wire type") // the generated code would take it for a length
+		} else if t.Kind() == reflect.Map && wireType != protowire.BytesType &&
+			(number != 2 || !reflect.Zero(t.Elem()).CanInt()) {
+			// The generated code would take it for a length.
+			return errors.New("an entry of a map has a wrong wire type")
 		}
 		if inner := members[number]; inner != nil && wireType == protowire.BytesType {
 			_, _, tagSize := protowire.ConsumeTag(data)

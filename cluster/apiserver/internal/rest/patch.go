@@ -39,9 +39,11 @@ func (c *call) patchObject(ctx context.Context) error {
 		if c.scale != nil {
 			o = scaleOf(c.scale, old)
 		}
-		if err := retry.CatchPanic(func() (err error) { o, err = patch(o); return err }); err != nil { // both libraries have panicked on odd patches
+		if err := retry.CatchPanic(func() (err error) { o, err = patch(o); return err }); err != nil {
+			// Both libraries have panicked on odd patches.
 			reason, _, _ := strings.Cut(err.Error(), "\n")
-			return nil, kube.NewError(http.StatusUnprocessableEntity, metav1.StatusReasonInvalid, "the patch does not apply: %.1000s", reason)
+			return nil, kube.NewError(http.StatusUnprocessableEntity, metav1.StatusReasonInvalid,
+				"the patch does not apply: %.1000s", reason)
 		} else if err := c.normalizeObject(c.shownType(), o, duplicates); err != nil {
 			return nil, err
 		}
@@ -54,7 +56,8 @@ func parsePatch(t *kube.Type, media types.PatchType, data []byte) (_ patcher, du
 		patch, err := parseJSONPatch(data)
 		return patch, nil, err
 	} else if media != types.MergePatchType && (media != types.StrategicMergePatchType || t.New == nil) {
-		return nil, nil, errMediaType(string(media), string(types.JSONPatchType), string(types.MergePatchType), string(types.ApplyYAMLPatchType))
+		return nil, nil, errMediaType(string(media), string(types.JSONPatchType), string(types.MergePatchType),
+			string(types.ApplyYAMLPatchType))
 	}
 	patch, duplicates, err := decodeBody("application/json", data, nil)
 	return func(o *kube.Object) (_ *kube.Object, err error) {
@@ -94,10 +97,15 @@ func parseJSONPatch(data []byte) (patcher, error) {
 	if err != nil {
 		return nil, badRequest("the patch cannot be decoded: %.1000v", err)
 	} else if len(operations) > maxPatchOperations {
-		return nil, apierrors.NewRequestEntityTooLargeError(fmt.Sprintf("the patch has %d operations; it must have at most %d", len(operations), maxPatchOperations))
+		return nil, apierrors.NewRequestEntityTooLargeError(
+			fmt.Sprintf("the patch has %d operations; it must have at most %d", len(operations), maxPatchOperations),
+		)
 	}
 	return func(o *kube.Object) (*kube.Object, error) {
-		patched, err := operations.ApplyWithOptions(kube.Encode(o.Object), &jsonpatch.ApplyOptions{SupportNegativeIndices: true, AccumulatedCopySizeLimit: maxBodyBytes})
+		patched, err := operations.ApplyWithOptions(kube.Encode(o.Object), &jsonpatch.ApplyOptions{
+			SupportNegativeIndices:   true,
+			AccumulatedCopySizeLimit: maxBodyBytes,
+		})
 		if err == nil {
 			o, _, err = decodeJSON(patched)
 		}

@@ -41,7 +41,8 @@ func (c *call) awaitReplica(ctx context.Context, rev raftstore.Revision) error {
 		return nil
 	}
 	const text = "Too large resource version" // clients look for it
-	err := apierrors.NewTimeoutError(fmt.Sprintf("%s: %v, current: %v", text, kube.ListVersion(rev), kube.ListVersion(c.Registry.Revision())), 1)
+	err := apierrors.NewTimeoutError(fmt.Sprintf("%s: %v, current: %v",
+		text, kube.ListVersion(rev), kube.ListVersion(c.Registry.Revision())), 1)
 	err.ErrStatus.Details.Causes = []metav1.StatusCause{{Type: metav1.CauseTypeResourceVersionTooLarge, Message: text}}
 	return err
 }
@@ -79,7 +80,8 @@ type cursor struct {
 	Began    int64              `json:"began,omitempty"` // the first page, in Unix seconds
 }
 
-// cursorLifetime is Kubernetes'. The history of a quiet store reaches back for weeks, and a client must not take that for the present.
+// cursorLifetime is Kubernetes'. The history of a quiet store reaches back for weeks, and a client must not take that
+// for the present.
 const cursorLifetime = 5 * time.Minute
 
 func (c cursor) String() string { return base64.RawURLEncoding.EncodeToString(kube.Encode(c)) }
@@ -87,7 +89,8 @@ func (c cursor) String() string { return base64.RawURLEncoding.EncodeToString(ku
 func (c *call) findCursor(ctx context.Context) (at cursor, err error) {
 	query := c.q.Query
 	match := metav1.ResourceVersionMatch(query.Get("resourceVersionMatch"))
-	if match != "" && (query.Get("resourceVersion") == "" || match != metav1.ResourceVersionMatchExact && match != metav1.ResourceVersionMatchNotOlderThan) {
+	if match != "" && (query.Get("resourceVersion") == "" ||
+		match != metav1.ResourceVersionMatchExact && match != metav1.ResourceVersionMatchNotOlderThan) {
 		return at, badRequest("resourceVersionMatch must be Exact or NotOlderThan, and needs a resourceVersion")
 	}
 	if token := query.Get("continue"); token != "" {
@@ -115,7 +118,9 @@ func (c *call) findObjects(ctx context.Context) (found []*kube.Entry, meta metav
 	}
 	if c.t.Compute != nil {
 		found, err := c.t.Compute(ctx, c.q)
-		return slices.DeleteFunc(found, func(e *kube.Entry) bool { return !selector.matchesMeta(e) || !selector.matchesFields(e) }), meta, err
+		return slices.DeleteFunc(found, func(e *kube.Entry) bool {
+			return !selector.matchesMeta(e) || !selector.matchesFields(e)
+		}), meta, err
 	}
 	at, err := c.findCursor(ctx)
 	isStale := err == nil && at.Revision < c.Registry.Revision() && time.Since(time.Unix(at.Began, 0)) > cursorLifetime
@@ -134,7 +139,9 @@ func (c *call) findObjects(ctx context.Context) (found []*kube.Entry, meta metav
 const maxRemaining = 1000
 
 // readPage may return fewer objects than the limit, and still a cursor.
-func (c *call) readPage(ctx context.Context, selector *selector, at cursor, limit uint64) (found []*kube.Entry, meta metav1.ListMeta, _ error) {
+func (c *call) readPage(
+	ctx context.Context, selector *selector, at cursor, limit uint64,
+) (found []*kube.Entry, meta metav1.ListMeta, _ error) {
 	isSingle := c.name.Name != "" && (c.name.Namespace != "" || !c.t.Namespaced)
 	if isSingle {
 		at.From = c.name.String()
@@ -162,7 +169,9 @@ func (c *call) readPage(ctx context.Context, selector *selector, at cursor, limi
 		}
 	}
 	found, err := c.t.Convert(ctx, found...)
-	return slices.DeleteFunc(found, func(e *kube.Entry) bool { return isConverted && !selector.matchesFields(e) }), meta, err
+	return slices.DeleteFunc(found, func(e *kube.Entry) bool {
+		return isConverted && !selector.matchesFields(e)
+	}), meta, err
 }
 
 // selector is what a list or a watch asks for.
@@ -185,7 +194,8 @@ func (c *call) parseSelector() (*selector, error) {
 		known = c.t.Fields(c.t.Empty())
 	}
 	for _, term := range s.fields {
-		if _, isKnown := known[term.Field]; !isKnown && term.Field != "metadata.name" && term.Field != "metadata.namespace" {
+		_, isKnown := known[term.Field]
+		if !isKnown && term.Field != "metadata.name" && term.Field != "metadata.namespace" {
 			return nil, badRequest("field label not supported: %s", term.Field)
 		}
 	}
@@ -197,7 +207,8 @@ func (s *selector) isEmpty() bool { return s.labels.Empty() && len(s.fields) == 
 // matchesMeta needs no conversion of the entry.
 func (s *selector) matchesMeta(e *kube.Entry) bool {
 	m := e.Meta
-	return cmp.Or(s.name.Namespace, m.Namespace) == m.Namespace && cmp.Or(s.name.Name, m.Name) == m.Name && s.labels.Matches(labels.Set(m.Labels))
+	return cmp.Or(s.name.Namespace, m.Namespace) == m.Namespace && cmp.Or(s.name.Name, m.Name) == m.Name &&
+		s.labels.Matches(labels.Set(m.Labels))
 }
 
 func (s *selector) matchesFields(e *kube.Entry) bool {

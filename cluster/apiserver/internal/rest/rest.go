@@ -1,4 +1,5 @@
-// Package rest is the HTTP of Kubernetes' API: discovery, and the verbs of all resources. Its requests are authorized already.
+// Package rest is the HTTP of Kubernetes' API: discovery, and the verbs of all resources. Its requests are authorized
+// already.
 package rest
 
 import (
@@ -53,7 +54,8 @@ func (s *Server) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request) 
 		c.name.Namespace = ""
 	}
 	// Authorization has taken the namespace of the path for that of the object.
-	if hasNamespace := c.name.Namespace != ""; hasNamespace != t.Namespaced && (hasNamespace || q.Verb != "list" && q.Verb != "watch") {
+	hasNamespace := c.name.Namespace != ""
+	if hasNamespace != t.Namespaced && (hasNamespace || q.Verb != "list" && q.Verb != "watch") {
 		return kube.ErrNoRoute
 	}
 	if err = c.dispatchVerb(r.Context()); err != nil {
@@ -81,12 +83,14 @@ func (c *call) dispatchVerb(ctx context.Context) (err error) {
 	if sub := c.t.Subresources[q.Subresource]; q.Subresource != "" {
 		if sub == nil || q.Rest != "" && q.Rest != "/" && sub.Serve == nil {
 			return kube.ErrNoRoute
-		} else if sub.Serve != nil && (slices.Contains(sub.Verbs, q.Verb) || q.Subresource == "proxy" && c.r.Method == http.MethodOptions) {
+		} else if sub.Serve != nil &&
+			(slices.Contains(sub.Verbs, q.Verb) || q.Subresource == "proxy" && c.r.Method == http.MethodOptions) {
 			return sub.Serve(c.w, c.r, q)
 		}
 		verbs, posted, c.scale = verbsOf(sub), cmp.Or(sub.Posted, c.t), sub.Scale
 	}
-	isMisplaced := q.Verb == "create" && q.Name != "" && q.Subresource == "" || (q.Verb == "update" || q.Verb == "patch") && q.Name == ""
+	isMisplaced := q.Verb == "create" && q.Name != "" && q.Subresource == "" ||
+		(q.Verb == "update" || q.Verb == "patch") && q.Name == ""
 	if !slices.Contains(verbs, q.Verb) || isMisplaced {
 		return apierrors.NewMethodNotSupported(c.t.GroupResource(), cmp.Or(q.Verb, c.r.Method))
 	}

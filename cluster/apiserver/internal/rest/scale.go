@@ -34,7 +34,8 @@ func scaleOf(paths *kube.Scale, o *kube.Object) *kube.Object {
 		if selector["matchLabels"] == nil && selector["matchExpressions"] == nil {
 			selector = map[string]any{"matchLabels": selector}
 		}
-		kube.SetField(s, metav1.FormatLabelSelector(kube.As[metav1.LabelSelector](&kube.Object{Object: selector})), "status", "selector")
+		kube.SetField(s, metav1.FormatLabelSelector(kube.As[metav1.LabelSelector](&kube.Object{Object: selector})),
+			"status", "selector")
 	}
 	return s
 }

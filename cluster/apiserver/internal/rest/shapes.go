@@ -13,8 +13,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 )
 
-// knownShapes has the fields that the creator of an object manages, by the object's shape. Finding them takes a fifth of a creation, and
-// what a program creates often differs only in its values.
+// knownShapes has the fields that the creator of an object manages, by the object's shape. Finding them takes a fifth
+// of a creation, and what a program creates often differs only in its values.
 type knownShapes struct {
 	mu     sync.Mutex
 	fields map[string]map[string]any // an entry of managedFields
@@ -40,7 +40,8 @@ func (c *call) trackCreation(o *kube.Object) (*kube.Object, error) {
 	known.mu.Unlock()
 	if entry != nil {
 		entry["time"] = metav1.Now().ToUnstructured()
-		kube.Field[map[string]any](o, "metadata")["managedFields"] = []any{entry} // its set of fields is shared, and nobody edits that in place
+		// Its set of fields is shared, and nobody edits that in place.
+		kube.Field[map[string]any](o, "metadata")["managedFields"] = []any{entry}
 		return o, nil
 	}
 	o, err := c.trackFields(nil, o)
@@ -55,7 +56,8 @@ func (c *call) trackCreation(o *kube.Object) (*kube.Object, error) {
 	return o, err
 }
 
-// appendShape leaves out the texts, but for those in lists, which may be keys. An empty one may be that of the zero value, which nobody manages.
+// appendShape leaves out the texts, but for those in lists, which may be keys. An empty one may be that of the zero
+// value, which nobody manages.
 func appendShape(shape []byte, members map[string]any) []byte {
 	names := slices.AppendSeq(make([]string, 0, 16), maps.Keys(members))
 	slices.Sort(names)

@@ -68,7 +68,9 @@ func (c *call) watchObjects(ctx context.Context) error {
 	return nil
 }
 
-func (c *call) beginWatch(ctx context.Context, selector *selector) (initial []*kube.Entry, after kube.Version, err error) {
+func (c *call) beginWatch(
+	ctx context.Context, selector *selector,
+) (initial []*kube.Entry, after kube.Version, err error) {
 	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
 	after, err = c.awaitVersion(ctx)
@@ -112,8 +114,8 @@ func (s *eventStream) sendChanges(ctx context.Context, after kube.Version) error
 
 var errRedefined = errors.New("the definition has changed")
 
-// checkType comes before the events of a revision. The client comes back for a definition that has changed, whose new fields this watch
-// would prune. It cannot for one that is gone, so it first gets the deletions of the objects.
+// checkType comes before the events of a revision. The client comes back for a definition that has changed, whose new
+// fields this watch would prune. It cannot for one that is gone, so it first gets the deletions of the objects.
 func (s *eventStream) checkType(ctx context.Context, rev raftstore.Revision) error {
 	if s.t.New != nil || rev <= s.typeCheckedAt || s.goneAt > 0 {
 		return nil
@@ -165,7 +167,8 @@ func (s *eventStream) addEntry(eventType string, e *kube.Entry) {
 func (s *eventStream) addBookmark(v kube.Version, annotations map[string]string) {
 	s.bookmarked = time.Now()
 	if s.q.Flag("allowWatchBookmarks") {
-		s.addEntry("BOOKMARK", kube.NewEntry(&metav1.ObjectMeta{Annotations: annotations}, 0, kube.Encode(s.t.Empty().Object)).At(v))
+		s.addEntry("BOOKMARK", kube.NewEntry(&metav1.ObjectMeta{Annotations: annotations}, 0,
+			kube.Encode(s.t.Empty().Object)).At(v))
 	}
 }
 

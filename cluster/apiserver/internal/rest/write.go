@@ -50,7 +50,9 @@ func (c *call) putObject(ctx context.Context) error {
 	})
 }
 
-func (c *call) replaceObject(ctx context.Context, mayCreate bool, next func(old *kube.Object) (*kube.Object, error)) error {
+func (c *call) replaceObject(
+	ctx context.Context, mayCreate bool, next func(old *kube.Object) (*kube.Object, error),
+) error {
 	var code int
 	e, err := c.Registry.Put(ctx, c.t, c.name, c.opts, func(old *kube.Object) (*kube.Object, error) {
 		code = http.StatusOK
@@ -83,7 +85,8 @@ func (c *call) deleteObject(ctx context.Context) error {
 		return c.sendEntry(http.StatusOK, e)
 	}
 	details := &metav1.StatusDetails{Name: c.name.Name, Group: c.t.Group, Kind: c.t.Plural, UID: e.Meta.UID}
-	return c.sendJSON(http.StatusOK, kube.Encode(metav1.Status{TypeMeta: typeMeta("Status"), Status: metav1.StatusSuccess, Details: details}))
+	return c.sendJSON(http.StatusOK,
+		kube.Encode(metav1.Status{TypeMeta: typeMeta("Status"), Status: metav1.StatusSuccess, Details: details}))
 }
 
 func (c *call) deleteCollection(ctx context.Context) error {

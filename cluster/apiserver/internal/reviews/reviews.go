@@ -35,11 +35,14 @@ func (r *Reviews) Install(catalog kube.Catalog) kube.Catalog {
 	token.Namespaced, local.Namespaced = true, true
 	catalog.Kind("", "ServiceAccount").Subresources["token"] = &kube.Subresource{Posted: token}
 	return append(catalog, newType(r, who, r.reviewToken), newType(r, who, reviewSelf),
-		local, newType(r, what, r.reviewAccess), newType(r, what, r.reviewOwnAccess), newType(r, what, r.reviewOwnRules))
+		local, newType(r, what, r.reviewAccess), newType(r, what, r.reviewOwnAccess),
+		newType(r, what, r.reviewOwnRules))
 }
 
 // newType gives answer a replica that has caught up. A *field.Error of that makes the object invalid.
-func newType[T any](r *Reviews, version schema.GroupVersion, answer func(context.Context, *kube.Request, *T) error) *kube.Type {
+func newType[T any](
+	r *Reviews, version schema.GroupVersion, answer func(context.Context, *kube.Request, *T) error,
+) *kube.Type {
 	t := kube.TypeOf(version, any(new(T)).(runtime.Object), nil)
 	t.Answer = func(ctx context.Context, q *kube.Request, posted *kube.Object, _ kube.Options) (*kube.Object, error) {
 		if err := r.Registry.Sync(ctx); err != nil {
@@ -61,7 +64,12 @@ func reviewSelf(_ context.Context, q *kube.Request, review *authenticationv1.Sel
 }
 
 func describeUser(u kube.User) authenticationv1.UserInfo {
-	info := authenticationv1.UserInfo{Username: u.Name, UID: u.UID, Groups: u.Groups, Extra: map[string]authenticationv1.ExtraValue{}}
+	info := authenticationv1.UserInfo{
+		Username: u.Name,
+		UID:      u.UID,
+		Groups:   u.Groups,
+		Extra:    map[string]authenticationv1.ExtraValue{},
+	}
 	for key, values := range u.Extra {
 		info.Extra[key] = values
 	}

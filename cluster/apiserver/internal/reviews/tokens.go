@@ -35,8 +35,14 @@ func (r *Reviews) reviewToken(ctx context.Context, _ *kube.Request, review *auth
 	if errors.Is(err, authn.ErrInvalid) {
 		review.Status.Error, err = err.Error(), nil
 	} else if err == nil {
-		shared := slices.DeleteFunc(slices.Clone(asked), func(audience string) bool { return !slices.Contains(c.Audiences, audience) })
-		review.Status = authenticationv1.TokenReviewStatus{Authenticated: true, User: describeUser(c.User), Audiences: shared}
+		shared := slices.DeleteFunc(slices.Clone(asked), func(audience string) bool {
+			return !slices.Contains(c.Audiences, audience)
+		})
+		review.Status = authenticationv1.TokenReviewStatus{
+			Authenticated: true,
+			User:          describeUser(c.User),
+			Audiences:     shared,
+		}
 	}
 	return err
 }
@@ -49,7 +55,8 @@ func (r *Reviews) issueToken(ctx context.Context, q *kube.Request, request *auth
 	} else if len(spec.Audiences) == 0 {
 		spec.Audiences = []string{r.Issuer.URL}
 	}
-	holder.Account, _, err = r.findObject(ctx, "ServiceAccount", kube.Name{Namespace: q.Namespace, Name: q.Name}, request.UID)
+	holder.Account, _, err = r.findObject(ctx, "ServiceAccount", kube.Name{Namespace: q.Namespace, Name: q.Name},
+		request.UID)
 	if err != nil {
 		return err
 	}
@@ -57,7 +64,10 @@ func (r *Reviews) issueToken(ctx context.Context, q *kube.Request, request *auth
 		return err
 	}
 	ends := time.Now().Add(time.Duration(*spec.ExpirationSeconds) * time.Second)
-	request.Name, request.UID, request.CreationTimestamp, request.Status.ExpirationTimestamp = q.Name, holder.Account.UID, metav1.Now(), metav1.NewTime(ends)
+	request.Name = q.Name
+	request.UID = holder.Account.UID
+	request.CreationTimestamp = metav1.Now()
+	request.Status.ExpirationTimestamp = metav1.NewTime(ends)
 	request.Status.Token, err = r.Issuer.AccountToken(ctx, holder, spec.Audiences, ends)
 	return err
 }
@@ -66,7 +76,8 @@ func (r *Reviews) bindToken(ctx context.Context, h *authn.Holder, to *authentica
 	if to == nil {
 		return nil
 	}
-	into, path := map[string]*authn.Ref{"Pod": &h.Pod, "Secret": &h.Secret, "Node": &h.Node}[to.Kind], field.NewPath("spec", "boundObjectRef")
+	into := map[string]*authn.Ref{"Pod": &h.Pod, "Secret": &h.Secret, "Node": &h.Node}[to.Kind]
+	path := field.NewPath("spec", "boundObjectRef")
 	if into == nil {
 		return field.NotSupported(path.Child("kind"), to.Kind, []string{"Pod", "Secret", "Node"})
 	}
@@ -83,7 +94,9 @@ func (r *Reviews) bindToken(ctx context.Context, h *authn.Holder, to *authentica
 	return nil
 }
 
-func (r *Reviews) findObject(ctx context.Context, kind string, name kube.Name, uid types.UID) (authn.Ref, *kube.Entry, error) {
+func (r *Reviews) findObject(
+	ctx context.Context, kind string, name kube.Name, uid types.UID,
+) (authn.Ref, *kube.Entry, error) {
 	catalog, err := r.Registry.Catalog(ctx)
 	if err != nil {
 		return authn.Ref{}, nil, err
@@ -96,7 +109,8 @@ func (r *Reviews) findObject(ctx context.Context, kind string, name kube.Name, u
 	if err != nil {
 		return authn.Ref{}, nil, err
 	} else if uid != "" && uid != e.Meta.UID {
-		return authn.Ref{}, nil, apierrors.NewConflict(t.GroupResource(), name.Name, fmt.Errorf("its UID is not %.40q", uid))
+		return authn.Ref{}, nil, apierrors.NewConflict(t.GroupResource(), name.Name,
+			fmt.Errorf("its UID is not %.40q", uid))
 	}
 	return authn.Ref{Name: name.Name, UID: e.Meta.UID}, e, nil
 }

@@ -21,7 +21,9 @@ func pickMembers(row []byte, renamed map[string]string) *kube.Object {
 	if flat == nil {
 		return nil
 	}
-	members := map[string]any{"metadata": map[string]any{"labels": flat.Object["labels"], "annotations": flat.Object["annotations"]}}
+	members := map[string]any{
+		"metadata": map[string]any{"labels": flat.Object["labels"], "annotations": flat.Object["annotations"]},
+	}
 	for from, to := range renamed {
 		if value := flat.Object[from]; value != nil {
 			members[to] = value
@@ -45,11 +47,16 @@ func putConfigMap(v *view, tx *raftstore.Tx, c *kube.Change) error {
 	m.ObjectMeta = *c.NewMeta()
 	delete(m.Annotations, lastApplied)
 	return v.tables.ConfigMaps.PutTx(tx, c.Name.String(), state.ConfigMap{
-		Labels: m.Labels, Annotations: m.Annotations, Data: m.Data, Binary: m.BinaryData, Immutable: kube.Field[bool](c.New, "immutable"),
+		Labels:      m.Labels,
+		Annotations: m.Annotations,
+		Data:        m.Data,
+		Binary:      m.BinaryData,
+		Immutable:   kube.Field[bool](c.New, "immutable"),
 	})
 }
 
-// withMutable restores "immutable: false", which rows leave out. Without it, each apply of such a manifest would be a change.
+// withMutable restores "immutable: false", which rows leave out. Without it, each apply of such a manifest would be a
+// change.
 func (in *reading) withMutable(o *kube.Object) *kube.Object {
 	if o != nil && in.rest.Mutable && o.Object["immutable"] == nil {
 		o.Object["immutable"] = false

@@ -19,14 +19,16 @@ import (
 // completeService takes from the row what the allocator has a say in.
 func completeService(in *reading, o *kube.Object) {
 	row := decodeOrNil(in.Row.Value)
-	for _, member := range []string{"clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy", "ports", "healthCheckNodePort"} {
+	for _, member := range []string{
+		"clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy", "ports", "healthCheckNodePort",
+	} {
 		kube.SetField(o, kube.Field[any](row, "spec", member), "spec", member)
 	}
 	kube.SetField(o, kube.Field[any](row, "status"), "status")
 }
 
-// prepareService lets a client change the type alone, and leave out what was allocated. The table does the same, but only after
-// validation has seen the object.
+// prepareService lets a client change the type alone, and leave out what was allocated. The table does the same, but
+// only after validation has seen the object.
 func prepareService(c *kube.Change) {
 	if c.Old == nil || c.Delete != nil {
 		return
@@ -55,13 +57,15 @@ func inheritAddresses(old, s *corev1.ServiceSpec) {
 	if len(s.IPFamilies) == 0 {
 		s.IPFamilies = old.IPFamilies
 	}
-	if p := s.IPFamilyPolicy; p != nil && *p == corev1.IPFamilyPolicySingleStack && len(old.IPFamilies) > 1 { // the table keeps the first
+	if p := s.IPFamilyPolicy; p != nil && *p == corev1.IPFamilyPolicySingleStack && len(old.IPFamilies) > 1 {
+		// The table keeps the first.
 		clearUnchanged(old.ClusterIPs, &s.ClusterIPs)
 		clearUnchanged(old.IPFamilies, &s.IPFamilies)
 	}
 }
 
-// dropFormerFields clears what the service may no longer have. What the client has changed is left for validation to refuse.
+// dropFormerFields clears what the service may no longer have. What the client has changed is left for validation to
+// refuse.
 func dropFormerFields(old, s *corev1.ServiceSpec) {
 	isBalanced, isAlias := s.Type == corev1.ServiceTypeLoadBalancer, s.Type == corev1.ServiceTypeExternalName
 	if isAlias {
@@ -97,7 +101,8 @@ func clearUnchanged[T any](old T, value *T) {
 	}
 }
 
-// putServiceStatus has the proxies serve the addresses that a client's load balancer reports. The table would not remove the last one.
+// putServiceStatus has the proxies serve the addresses that a client's load balancer reports. The table would not
+// remove the last one.
 func putServiceStatus(v *view, tx *raftstore.Tx, c *kube.Change) error {
 	kv, _ := tx.Get(v.rowKey(c.Name)) // it exists
 	row, err := kube.Decode(kv.Value)
@@ -133,8 +138,8 @@ var routeTraits = traits{
 		if status := decodeOrNil(row.Status.Kubernetes); status != nil {
 			o.Object["status"] = status.Object
 		} else if in.Written != nil && (row.Kind == "IngressClass" || row.Kind == "ReferenceGrant") {
-			// These show no status, so the gateway's report must not give their next update a conflict. Any other change of the row
-			// comes with a manifest, or ends Written.
+			// These show no status, so the gateway's report must not give their next update a conflict. Any other
+			// change of the row comes with a manifest, or ends Written.
 			manifest, _ := in.Get(keys.ObjectKey(in.Row.Key))
 			in.revision = max(manifest.Mod, in.side.Revision)
 		}

@@ -67,8 +67,8 @@ func decodeOrNil(data []byte) *kube.Object {
 	return nil
 }
 
-// assembleObject returns it with the cluster's own status, or nil. Of its metadata only the labels and annotations count: the owners
-// and finalizers in a manifest that was applied are those of another cluster.
+// assembleObject returns it with the cluster's own status, or nil. Of its metadata only the labels and annotations
+// count: the owners and finalizers in a manifest that was applied are those of another cluster.
 func (in *reading) assembleObject() (o *kube.Object, err error) {
 	switch {
 	case in.Written != nil:
@@ -115,7 +115,8 @@ func sumStatus(o *kube.Object) uint32 {
 	return crc32.ChecksumIEEE(kube.Encode(kube.Field[any](o, "status")))
 }
 
-// addClientStatus shows what a client has written until the cluster's status changes, and then only its conditions of other types.
+// addClientStatus shows what a client has written until the cluster's status changes, and then only its conditions of
+// other types.
 func (in *reading) addClientStatus(o *kube.Object) {
 	if in.rest.Status == nil {
 		return

@@ -14,7 +14,8 @@ import (
 
 const stampsPerWrite = 256
 
-// Stamp gives each row below the prefixes that has no side row one with the present time as that of its creation, until ctx ends or it fails.
+// Stamp gives each row below the prefixes that has no side row one with the present time as that of its creation, until
+// ctx ends or it fails.
 func Stamp(ctx context.Context, store *raftstore.Store, prefixes ...string) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for _, prefix := range prefixes {

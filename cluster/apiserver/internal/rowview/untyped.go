@@ -41,10 +41,17 @@ func newUntyped(preferred schema.GroupVersionKind, namespaced bool) (all []*kube
 	k, shared, singular := untypedKinds[preferred.Kind], &kube.View{}, strings.ToLower(preferred.Kind)
 	for version := range strings.FieldsSeq(preferred.Version + " " + k.otherVersions) {
 		t := &kube.Type{
-			GroupVersionKind: preferred.GroupKind().WithVersion(version), Plural: cmp.Or(k.plural, singular+"s"), Singular: singular,
-			ListKind: preferred.Kind + "List", ShortNames: strings.Fields(k.shortNames), Namespaced: namespaced, View: shared,
-			Schema: json.RawMessage(untypedSchema), Normalize: normalizeUntyped, HasGeneration: true,
-			Subresources: map[string]*kube.Subresource{"status": kube.Status},
+			GroupVersionKind: preferred.GroupKind().WithVersion(version),
+			Plural:           cmp.Or(k.plural, singular+"s"),
+			Singular:         singular,
+			ListKind:         preferred.Kind + "List",
+			ShortNames:       strings.Fields(k.shortNames),
+			Namespaced:       namespaced,
+			View:             shared,
+			Schema:           json.RawMessage(untypedSchema),
+			Normalize:        normalizeUntyped,
+			HasGeneration:    true,
+			Subresources:     map[string]*kube.Subresource{"status": kube.Status},
 		}
 		if t.Group == gatewayGroup {
 			t.Categories = []string{"gateway-api"}

@@ -1,5 +1,6 @@
-// Package rowview shows the rows of the kinds that Apply takes, other than pods and sets, as objects. An object is the manifest that is
-// kept beside its row, or else what the row says, with the metadata of its side row and with what the cluster has added.
+// Package rowview shows the rows of the kinds that Apply takes, other than pods and sets, as objects. An object is the
+// manifest that is kept beside its row, or else what the row says, with the metadata of its side row and with what the
+// cluster has added.
 package rowview
 
 import (
@@ -19,7 +20,8 @@ const lastApplied = corev1.LastAppliedConfigAnnotation
 
 // traits say how a kind differs from one whose row is its manifest. All are optional.
 type traits struct {
-	// fromRow is for a row without a manifest. It returns nil if that cannot be decoded. Default: the row has the form of one.
+	// fromRow is for a row without a manifest. It returns nil if that cannot be decoded. Default: the row has the form
+	// of one.
 	fromRow func(*reading) (*kube.Object, error)
 	// isExact means that fromRow gives all of the object, normalized, so that the manifest need not be read.
 	isExact bool
@@ -32,9 +34,11 @@ type traits struct {
 	dependents func(raftstore.KV) []kube.Name
 
 	prepare func(*kube.Change) // before that of the type
-	// beforePut and afterPut surround the write of the manifest. putStatus takes into the row a status that a client has written.
+	// beforePut and afterPut surround the write of the manifest. putStatus takes into the row a status that a client
+	// has written.
 	beforePut, afterPut, putStatus func(*view, *raftstore.Tx, *kube.Change) error
-	// putSmall writes the row of a small object without its manifest. Reading and keeping that is a third of a creation.
+	// putSmall writes the row of a small object without its manifest. Reading and keeping that is a third of a
+	// creation.
 	putSmall func(*view, *raftstore.Tx, *kube.Change) error
 	// honoured has the fields that the tables call unread, and that the API server acts on.
 	honoured []string
@@ -71,7 +75,8 @@ type reading struct {
 	isDerived bool
 }
 
-// Install gives the types of the catalog their views, and adds those that have no Go type. It also returns the prefixes of the rows.
+// Install gives the types of the catalog their views, and adds those that have no Go type. It also returns the prefixes
+// of the rows.
 func Install(catalog kube.Catalog, tables *state.Tables) (_ kube.Catalog, prefixes []string) {
 	for _, kind := range tables.Kinds() {
 		traits, isOurs := traitsOf(kind)

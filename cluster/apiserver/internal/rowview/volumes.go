@@ -64,13 +64,19 @@ func completeClaim(in *reading, o *kube.Object) {
 	if class := c.Status.Class; c.Class == "" && class != "" && class != workload.NoClass {
 		kube.SetField(o, class, "spec", "storageClassName")
 	}
-	status := corev1.PersistentVolumeClaimStatus{Phase: corev1.ClaimBound, AccessModes: modesOf(c.Modes), Capacity: storageOf(c.Size)}
+	status := corev1.PersistentVolumeClaimStatus{
+		Phase:       corev1.ClaimBound,
+		AccessModes: modesOf(c.Modes),
+		Capacity:    storageOf(c.Size),
+	}
 	switch {
 	case c.Status.Volume != "":
 		kube.SetField(o, c.Status.Volume, "spec", "volumeName")
 		row, _ := in.Get(keys.Volumes + c.Status.Volume)
 		if v := decodeOrZero[workload.PersistentVolume](row.Value); v.Status.Claim == c.Key() {
-			in.revision, status.AccessModes, status.Capacity = max(in.revision, row.Mod), modesOf(v.Modes), storageOf(v.Status.Size)
+			in.revision = max(in.revision, row.Mod)
+			status.AccessModes = modesOf(v.Modes)
+			status.Capacity = storageOf(v.Status.Size)
 		} else {
 			status.Phase = corev1.ClaimLost
 		}
@@ -79,7 +85,9 @@ func completeClaim(in *reading, o *kube.Object) {
 	case !c.Shared:
 		status = corev1.PersistentVolumeClaimStatus{Phase: corev1.ClaimPending}
 		if why := c.Status.Message; why != "" {
-			status.Conditions = []corev1.PersistentVolumeClaimCondition{{Type: "Unbound", Status: corev1.ConditionTrue, Reason: "FailedBinding", Message: why}}
+			status.Conditions = []corev1.PersistentVolumeClaimCondition{
+				{Type: "Unbound", Status: corev1.ConditionTrue, Reason: "FailedBinding", Message: why},
+			}
 		}
 	}
 	o.Object["status"] = kube.From(&status).Object
@@ -88,7 +96,8 @@ func completeClaim(in *reading, o *kube.Object) {
 // showDeletion is for rows that outlast their deletion. One from Go has no time, so that of the creation stands in.
 func (in *reading) showDeletion(isDeleted bool) {
 	if meta := &in.side.Metadata; isDeleted {
-		meta.DeletionTimestamp = cmp.Or(meta.DeletionTimestamp, new(metav1.Unix(max(meta.CreationTimestamp.Unix(), 0), 0)))
+		meta.DeletionTimestamp = cmp.Or(meta.DeletionTimestamp,
+			new(metav1.Unix(max(meta.CreationTimestamp.Unix(), 0), 0)))
 	} else if len(meta.Finalizers) == 0 {
 		meta.DeletionTimestamp, meta.DeletionGracePeriodSeconds = nil, nil
 	}
@@ -107,8 +116,12 @@ func volumeFromRow(in *reading) (*kube.Object, error) {
 		return nil, nil
 	}
 	spec := corev1.PersistentVolumeSpec{
-		Capacity: storageOf(v.Size), AccessModes: modesOf(v.Modes), StorageClassName: v.Class, MountOptions: v.MountOptions,
-		PersistentVolumeReclaimPolicy: reclaimPolicy(v.DeleteWithClaim), NodeAffinity: affinityOf(v),
+		Capacity:                      storageOf(v.Size),
+		AccessModes:                   modesOf(v.Modes),
+		StorageClassName:              v.Class,
+		MountOptions:                  v.MountOptions,
+		PersistentVolumeReclaimPolicy: reclaimPolicy(v.DeleteWithClaim),
+		NodeAffinity:                  affinityOf(v),
 	}
 	secret := func(use string) *corev1.SecretReference {
 		if namespace, name, has := strings.Cut(v.Secrets[use], "/"); has {
@@ -119,9 +132,16 @@ func volumeFromRow(in *reading) (*kube.Object, error) {
 	switch {
 	case v.Driver != "":
 		spec.CSI = &corev1.CSIPersistentVolumeSource{
-			Driver: v.Driver, VolumeHandle: v.Handle, FSType: v.FSType, ReadOnly: v.ReadOnly, VolumeAttributes: v.Attributes,
-			ControllerPublishSecretRef: secret("controller-publish"), ControllerExpandSecretRef: secret("controller-expand"),
-			NodeStageSecretRef: secret("node-stage"), NodePublishSecretRef: secret("node-publish"), NodeExpandSecretRef: secret("node-expand"),
+			Driver:                     v.Driver,
+			VolumeHandle:               v.Handle,
+			FSType:                     v.FSType,
+			ReadOnly:                   v.ReadOnly,
+			VolumeAttributes:           v.Attributes,
+			ControllerPublishSecretRef: secret("controller-publish"),
+			ControllerExpandSecretRef:  secret("controller-expand"),
+			NodeStageSecretRef:         secret("node-stage"),
+			NodePublishSecretRef:       secret("node-publish"),
+			NodeExpandSecretRef:        secret("node-expand"),
 		}
 	case v.Local && spec.NodeAffinity != nil:
 		spec.Local = &corev1.LocalVolumeSource{Path: v.Path}
@@ -137,7 +157,10 @@ func affinityOf(v *workload.PersistentVolume) *corev1.VolumeNodeAffinity {
 	}
 	var terms []corev1.NodeSelectorTerm
 	for _, t := range (workload.PersistentVolume{Node: v.Node, Nodes: v.Nodes}).ForScheduler().Nodes {
-		terms = append(terms, corev1.NodeSelectorTerm{MatchExpressions: convert(t.Labels), MatchFields: convert(t.Names)})
+		terms = append(terms, corev1.NodeSelectorTerm{
+			MatchExpressions: convert(t.Labels),
+			MatchFields:      convert(t.Names),
+		})
 	}
 	if terms == nil {
 		return nil
@@ -151,7 +174,12 @@ func completeVolume(in *reading, o *kube.Object) {
 	kube.SetField(o, nil, "spec", "claimRef")
 	if key := cmp.Or(v.Status.Claim, v.Claim); key != "" {
 		name := kube.ParseName(key)
-		ref := &corev1.ObjectReference{APIVersion: "v1", Kind: "PersistentVolumeClaim", Namespace: name.Namespace, Name: name.Name}
+		ref := &corev1.ObjectReference{
+			APIVersion: "v1",
+			Kind:       "PersistentVolumeClaim",
+			Namespace:  name.Namespace,
+			Name:       name.Name,
+		}
 		// The claim goes in the transaction that releases the volume, so the view need not follow it.
 		if claim, found := in.Get(keys.Claims + key); found && v.Status.Phase == workload.VolumeBound {
 			ref.UID = kube.UID(claim.Key, claim.Create, "")
@@ -164,8 +192,8 @@ func completeVolume(in *reading, o *kube.Object) {
 	o.Object["status"] = map[string]any{"phase": string(v.Status.Phase), "message": v.Status.Message}
 }
 
-// freeVolume makes a Released volume Available when a client removes its claimRef. For the table that takes a change of Claim, which a
-// volume that was never reserved has yet to get.
+// freeVolume makes a Released volume Available when a client removes its claimRef. For the table that takes a change of
+// Claim, which a volume that was never reserved has yet to get.
 func freeVolume(v *view, tx *raftstore.Tx, c *kube.Change) error {
 	row, _ := v.tables.PersistentVolumes.GetTx(tx, c.Name.Name) // a new one has no phase
 	if row.Value.Status.Phase != workload.VolumeReleased || kube.Field[any](c.New, "spec", "claimRef") != nil {
@@ -181,8 +209,12 @@ func classFromRow(in *reading) (*kube.Object, error) {
 		return nil, nil
 	}
 	class := &storagev1.StorageClass{
-		Provisioner: cmp.Or(c.Provisioner, workload.DirectoryDriver), Parameters: c.Parameters, MountOptions: c.MountOptions,
-		ReclaimPolicy: new(reclaimPolicy(!c.Retain)), AllowVolumeExpansion: &c.Expandable, VolumeBindingMode: new(storagev1.VolumeBindingWaitForFirstConsumer),
+		Provisioner:          cmp.Or(c.Provisioner, workload.DirectoryDriver),
+		Parameters:           c.Parameters,
+		MountOptions:         c.MountOptions,
+		ReclaimPolicy:        new(reclaimPolicy(!c.Retain)),
+		AllowVolumeExpansion: &c.Expandable,
+		VolumeBindingMode:    new(storagev1.VolumeBindingWaitForFirstConsumer),
 	}
 	if c.Immediate {
 		*class.VolumeBindingMode = storagev1.VolumeBindingImmediate
@@ -198,7 +230,9 @@ func classFromRow(in *reading) (*kube.Object, error) {
 			}
 		}
 		if all != nil {
-			class.AllowedTopologies = append(class.AllowedTopologies, corev1.TopologySelectorTerm{MatchLabelExpressions: all})
+			class.AllowedTopologies = append(class.AllowedTopologies, corev1.TopologySelectorTerm{
+				MatchLabelExpressions: all,
+			})
 		}
 	}
 	return kube.From(class), nil

@@ -16,9 +16,11 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// meaningfulAnnotations stand for fields of rows. A side row leaves them out, or they would contradict a later write from Go.
+// meaningfulAnnotations stand for fields of rows. A side row leaves them out, or they would contradict a later write
+// from Go.
 var meaningfulAnnotations = []string{
-	clusterparts.AnnotationWeights, corev1.BetaStorageClassAnnotation, defaultClass, "storageclass.beta.kubernetes.io/is-default-class",
+	clusterparts.AnnotationWeights, corev1.BetaStorageClassAnnotation, defaultClass,
+	"storageclass.beta.kubernetes.io/is-default-class",
 }
 
 func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
@@ -27,7 +29,8 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	}
 	r, key := kube.TxReader{Tx: tx}, v.rowKey(c.Name)
 	before, existed := r.Get(key)
-	if existed && c.Old == nil && c.User.Name != "" { // it does not decode; the server may replace one that it needs to start
+	if existed && c.Old == nil && c.User.Name != "" {
+		// It does not decode; the server may replace one that it needs to start.
 		return apierrors.NewAlreadyExists(v.t.GroupResource(), c.Name.Name)
 	}
 	if err := v.writeRow(tx, c); err != nil {

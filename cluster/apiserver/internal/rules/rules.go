@@ -21,7 +21,8 @@ type Engine interface {
 // Validator applies the rules of a schema.
 type Validator func(context.Context, *kube.Change) field.ErrorList
 
-// Conditions reports whether all hold, given object, oldObject and request. One that is false outweighs the errors of others.
+// Conditions reports whether all hold, given object, oldObject and request. One that is false outweighs the errors of
+// others.
 type Conditions func(ctx context.Context, variables map[string]any) (bool, error)
 
 // Handle carries an Engine through the exported API, without making its methods part of that.

@@ -1,4 +1,5 @@
-// Package servertest gives this module's tests a cluster in memory with API servers, and a client that speaks plain HTTP.
+// Package servertest gives this module's tests a cluster in memory with API servers, and a client that speaks plain
+// HTTP.
 package servertest
 
 import (
@@ -79,12 +80,16 @@ func Start(t testing.TB, cfg Config) *Cluster {
 // Serve opens a server on a node. configure may be nil.
 func Serve(t testing.TB, node *cluster.Node, configure func(*apiserver.Config)) *Client {
 	t.Helper()
-	cfg := apiserver.Config{Node: node, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)), Authenticate: func(r *http.Request) (*apiserver.User, error) {
-		if names := r.Header.Values(userHeader); len(names) > 0 {
-			return &apiserver.User{Name: names[0], Groups: names[1:]}, nil
-		}
-		return nil, nil
-	}}
+	cfg := apiserver.Config{
+		Node:   node,
+		Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
+		Authenticate: func(r *http.Request) (*apiserver.User, error) {
+			if names := r.Header.Values(userHeader); len(names) > 0 {
+				return &apiserver.User{Name: names[0], Groups: names[1:]}, nil
+			}
+			return nil, nil
+		},
+	}
 	if configure != nil {
 		configure(&cfg)
 	}
@@ -107,7 +112,13 @@ func Serve(t testing.TB, node *cluster.Node, configure func(*apiserver.Config)) 
 	go func() { _ = front.Serve(listener) }()
 	transport := &http.Transport{DialContext: network.Host("client").DialContext, ExpectContinueTimeout: time.Second}
 	t.Cleanup(func() { transport.CloseIdleConnections(); front.Close(); network.Close() })
-	c := &Client{T: t, Server: server, HTTP: &http.Client{Transport: transport}, URL: "http://" + network.Host("api").Addr().String(), Header: http.Header{}}
+	c := &Client{
+		T:      t,
+		Server: server,
+		HTTP:   &http.Client{Transport: transport},
+		URL:    "http://" + network.Host("api").Addr().String(),
+		Header: http.Header{},
+	}
 	return c.As("admin", "system:masters")
 }
 
@@ -150,9 +161,15 @@ func (a Answer) At(path string) string {
 	return fmt.Sprint(value)
 }
 
-var patchTypes = map[string]types.PatchType{"MERGE": types.MergePatchType, "STRATEGIC": types.StrategicMergePatchType, "JSONPATCH": types.JSONPatchType, "APPLY": types.ApplyPatchType}
+var patchTypes = map[string]types.PatchType{
+	"MERGE":     types.MergePatchType,
+	"STRATEGIC": types.StrategicMergePatchType,
+	"JSONPATCH": types.JSONPatchType,
+	"APPLY":     types.ApplyPatchType,
+}
 
-// Send takes a body in YAML, and also the methods MERGE, STRATEGIC, JSONPATCH and APPLY. With a Content-Type the body goes as it is.
+// Send takes a body in YAML, and also the methods MERGE, STRATEGIC, JSONPATCH and APPLY. With a Content-Type the body
+// goes as it is.
 func (c *Client) Send(method, path, body string) *http.Response {
 	c.T.Helper()
 	data, header := []byte(body), c.Header.Clone()

@@ -14,7 +14,10 @@ import (
 // upgradeAutoscaler turns the spec of a row that was applied as autoscaling/v1 into that of v2.
 func upgradeAutoscaler(o *kube.Object) {
 	if percent := kube.Field[any](o, "spec", "targetCPUUtilizationPercentage"); percent != nil {
-		cpu := map[string]any{"name": "cpu", "target": map[string]any{"type": "Utilization", "averageUtilization": percent}}
+		cpu := map[string]any{
+			"name":   "cpu",
+			"target": map[string]any{"type": "Utilization", "averageUtilization": percent},
+		}
 		kube.SetField(o, []any{map[string]any{"type": "Resource", "resource": cpu}}, "spec", "metrics")
 	}
 }
@@ -22,14 +25,21 @@ func upgradeAutoscaler(o *kube.Object) {
 func describeAutoscaler(s *source, o *kube.Object) any {
 	r := &s.report
 	status := &autoscalingv2.HorizontalPodAutoscalerStatus{
-		ObservedGeneration: new(s.observedGeneration()), CurrentReplicas: int32(r.Current), DesiredReplicas: int32(r.Wanted), LastScaleTime: optionalTime(r.Scaled),
+		ObservedGeneration: new(s.observedGeneration()),
+		CurrentReplicas:    int32(r.Current),
+		DesiredReplicas:    int32(r.Wanted),
+		LastScaleTime:      optionalTime(r.Scaled),
 	}
 	add := func(name autoscalingv2.HorizontalPodAutoscalerConditionType, trouble, reason, reasonOfTrouble string) {
 		if trouble != "" {
 			reason = reasonOfTrouble
 		}
 		status.Conditions = append(status.Conditions, autoscalingv2.HorizontalPodAutoscalerCondition{
-			Type: name, Status: conditionStatus(trouble == ""), Reason: reason, Message: trouble, LastTransitionTime: s.lastTransition(),
+			Type:               name,
+			Status:             conditionStatus(trouble == ""),
+			Reason:             reason,
+			Message:            trouble,
+			LastTransitionTime: s.lastTransition(),
 		})
 	}
 	add(autoscalingv2.AbleToScale, r.Unable, "ReadyForNewScale", "FailedGetScale")
@@ -41,7 +51,8 @@ func describeAutoscaler(s *source, o *kube.Object) any {
 	} else {
 		add(autoscalingv2.ScalingActive, r.Inactive, "ValidMetricFound", "FailedGetResourceMetric")
 	}
-	if specs := kube.As[autoscalingv2.HorizontalPodAutoscaler](o).Spec.Metrics; len(specs) == len(r.Metrics) && r.Puts >= s.notes.SpecPuts {
+	specs := kube.As[autoscalingv2.HorizontalPodAutoscaler](o).Spec.Metrics
+	if len(specs) == len(r.Metrics) && r.Puts >= s.notes.SpecPuts {
 		for i, spec := range specs {
 			status.CurrentMetrics = append(status.CurrentMetrics, describeMetric(spec, r.Metrics[i]))
 		}
@@ -75,13 +86,21 @@ func describeMetric(spec autoscalingv2.MetricSpec, reading *keys.Metric) (status
 		status.Resource = &autoscalingv2.ResourceMetricStatus{Name: m.Name, Current: current(m.Target, m.Name)}
 	}
 	if m := spec.ContainerResource; m != nil {
-		status.ContainerResource = &autoscalingv2.ContainerResourceMetricStatus{Name: m.Name, Container: m.Container, Current: current(m.Target, m.Name)}
+		status.ContainerResource = &autoscalingv2.ContainerResourceMetricStatus{
+			Name:      m.Name,
+			Container: m.Container,
+			Current:   current(m.Target, m.Name),
+		}
 	}
 	if m := spec.Pods; m != nil {
 		status.Pods = &autoscalingv2.PodsMetricStatus{Metric: m.Metric, Current: current(m.Target, "")}
 	}
 	if m := spec.Object; m != nil {
-		status.Object = &autoscalingv2.ObjectMetricStatus{Metric: m.Metric, DescribedObject: m.DescribedObject, Current: current(m.Target, "")}
+		status.Object = &autoscalingv2.ObjectMetricStatus{
+			Metric:          m.Metric,
+			DescribedObject: m.DescribedObject,
+			Current:         current(m.Target, ""),
+		}
 	}
 	if m := spec.External; m != nil {
 		status.External = &autoscalingv2.ExternalMetricStatus{Metric: m.Metric, Current: current(m.Target, "")}

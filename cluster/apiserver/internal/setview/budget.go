@@ -47,7 +47,11 @@ func describeBudget(s *source, _ *kube.Object) any {
 		allowed.Status, allowed.Reason = metav1.ConditionFalse, policyv1.InsufficientPodsReason
 	}
 	return &policyv1.PodDisruptionBudgetStatus{
-		ObservedGeneration: s.observedGeneration(), CurrentHealthy: int32(r.Current), DesiredHealthy: int32(r.Wanted), ExpectedPods: int32(r.Expected),
-		DisruptionsAllowed: int32(max(r.Current-r.Wanted, 0)), Conditions: []metav1.Condition{allowed},
+		ObservedGeneration: s.observedGeneration(),
+		CurrentHealthy:     int32(r.Current),
+		DesiredHealthy:     int32(r.Wanted),
+		ExpectedPods:       int32(r.Expected),
+		DisruptionsAllowed: int32(max(r.Current-r.Wanted, 0)),
+		Conditions:         []metav1.Condition{allowed},
 	}
 }

@@ -17,12 +17,15 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// LabelClaims gives the claims of StatefulSets the labels of their templates and selectors, which their rows cannot hold. Users find them
-// by these after the set has gone. It runs until ctx ends or it fails.
+// LabelClaims gives the claims of StatefulSets the labels of their templates and selectors, which their rows cannot
+// hold. Users find them by these after the set has gone. It runs until ctx ends or it fails.
 func (v *Views) LabelClaims(ctx context.Context, store *raftstore.Store) error {
 	for ev, err := range store.Watch(ctx, raftstore.Range{Prefix: keys.Claims, KeysOnly: true}, raftstore.Local()) {
 		if err == nil && ev.Op == clusterparts.Put && claimOfOrdinal.MatchString(ev.Key) {
-			_, err = store.Update(ctx, func(tx *raftstore.Tx) error { v.labelClaim(kube.TxReader{Tx: tx}, ev.Key); return nil })
+			_, err = store.Update(ctx, func(tx *raftstore.Tx) error {
+				v.labelClaim(kube.TxReader{Tx: tx}, ev.Key)
+				return nil
+			})
 		}
 		if err != nil {
 			return err
@@ -42,16 +45,21 @@ func (v *Views) labelClaim(r kube.TxReader, key string) {
 	}
 	words := strings.Split(claimOfOrdinal.FindStringSubmatch(key)[1], "-")
 	for i := 1; i < len(words); i++ { // both the template's name and the set's may have dashes
-		s := &source{kind: v.statefulSets, name: kube.Name{Namespace: name.Namespace, Name: strings.Join(words[i:], "-")}}
+		s := &source{
+			kind: v.statefulSets,
+			name: kube.Name{Namespace: name.Namespace, Name: strings.Join(words[i:], "-")},
+		}
 		s.row, _ = s.findRows(r, s.name) // without its status, whose changes would fail the transaction
 		set := kube.As[appsv1.StatefulSet](s.decodeRow(s.row.Value))
 		if set == nil || set.Spec.Selector == nil {
 			continue
 		}
 		for _, t := range set.Spec.VolumeClaimTemplates {
-			if wanted := labels.Merge(t.Labels, set.Spec.Selector.MatchLabels); t.Name == strings.Join(words[:i], "-") && len(wanted) > 0 {
+			wanted := labels.Merge(t.Labels, set.Spec.Selector.MatchLabels)
+			if t.Name == strings.Join(words[:i], "-") && len(wanted) > 0 {
 				meta := &side.Metadata
-				meta.Labels, meta.Annotations, meta.CreationTimestamp = wanted, labels.Merge(t.Annotations, meta.Annotations), cmp.Or(meta.CreationTimestamp, metav1.Now())
+				meta.Labels, meta.Annotations, meta.CreationTimestamp =
+					wanted, labels.Merge(t.Annotations, meta.Annotations), cmp.Or(meta.CreationTimestamp, metav1.Now())
 				side.PutTx(r.Tx, key)
 				return
 			}

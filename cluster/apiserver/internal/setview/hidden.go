@@ -14,8 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// ReportHidden writes an event for each Set and manifest that have one kind and name, of which only the older is shown. It runs until ctx
-// ends or it fails.
+// ReportHidden writes an event for each Set and manifest that have one kind and name, of which only the older is shown.
+// It runs until ctx ends or it fails.
 func (v *Views) ReportHidden(ctx context.Context, r *registry.Registry) error {
 	var prefixes []string
 	for _, k := range v.shared {
@@ -23,10 +23,16 @@ func (v *Views) ReportHidden(ctx context.Context, r *registry.Registry) error {
 	}
 	slices.Sort(prefixes)
 	prefixes = slices.Compact(prefixes)
-	hidden := &kube.View{Name: "hidden sets", Prefixes: prefixes, Names: storage.NamesBelow(prefixes...), Read: v.readHidden}
+	hidden := &kube.View{
+		Name:     "hidden sets",
+		Prefixes: prefixes,
+		Names:    storage.NamesBelow(prefixes...),
+		Read:     v.readHidden,
+	}
 	return r.Each(ctx, hidden, func(change storage.Event) {
 		if event := kube.Typed[corev1.Event](change.New); event != nil {
-			event.Name, event.ResourceVersion = fmt.Sprintf("%s.hidden%x", event.Name, change.New.Version.Revision()), ""
+			event.Name = fmt.Sprintf("%s.hidden%x", event.Name, change.New.Version.Revision())
+			event.ResourceVersion = ""
 			event.FirstTimestamp, event.LastTimestamp = metav1.Now(), metav1.Now()
 			_, _ = r.Create(ctx, v.events, kube.From(event)) // like any event it may be lost, and each write also warns
 		}
@@ -43,9 +49,17 @@ func (v *Views) readHidden(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 			return kube.EntryOf(kube.From(&corev1.Event{
 				ObjectMeta: metav1.ObjectMeta{Namespace: name.Namespace, Name: name.Name},
 				InvolvedObject: corev1.ObjectReference{
-					APIVersion: k.GroupVersion().String(), Kind: k.Kind, Namespace: name.Namespace, Name: name.Name, UID: kube.UID(shown.Key, shown.Create, ""),
+					APIVersion: k.GroupVersion().String(),
+					Kind:       k.Kind,
+					Namespace:  name.Namespace,
+					Name:       name.Name,
+					UID:        kube.UID(shown.Key, shown.Create, ""),
 				},
-				Type: corev1.EventTypeWarning, Reason: "NameConflict", Message: describeHidden(hidden), Count: 1, Source: corev1.EventSource{Component: "apiserver"},
+				Type:    corev1.EventTypeWarning,
+				Reason:  "NameConflict",
+				Message: describeHidden(hidden),
+				Count:   1,
+				Source:  corev1.EventSource{Component: "apiserver"},
 			}), hidden.Create), nil
 		}
 	}

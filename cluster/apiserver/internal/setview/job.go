@@ -27,14 +27,19 @@ func (s *source) selectJobPods(o *kube.Object) {
 		delete(pod.Object, "metadata") // nothing can be set within null
 	}
 	pod.SetLabels(labels.Merge(pod.GetLabels(), labels.Set{
-		batchv1.ControllerUidLabel: uid, "controller-uid": uid, batchv1.JobNameLabel: s.name.Name, "job-name": s.name.Name,
+		batchv1.ControllerUidLabel: uid,
+		"controller-uid":           uid,
+		batchv1.JobNameLabel:       s.name.Name,
+		"job-name":                 s.name.Name,
 	}))
 }
 
-// findCronJob returns the one that has made a job, if any. A Set may belong to a row of any kind, on which the view cannot depend.
+// findCronJob returns the one that has made a job, if any. A Set may belong to a row of any kind, on which the view
+// cannot depend.
 func (s *source) findCronJob(job workload.Set) []metav1.OwnerReference {
 	name := job.Annotations[workload.AnnotationCronJob]
-	if name == "" || !strings.HasPrefix(job.Owner, workload.Prefix) { // the rows of an application's Owner are no CronJobs here
+	if name == "" || !strings.HasPrefix(job.Owner, workload.Prefix) {
+		// The rows of an application's Owner are no CronJobs here.
 		return nil
 	}
 	meta := &metav1.ObjectMeta{Name: name, UID: kube.UID(job.Owner, job.OwnerCreated, "")}
@@ -44,15 +49,26 @@ func (s *source) findCronJob(job workload.Set) []metav1.OwnerReference {
 func describeJob(s *source, o *kube.Object) any {
 	st := &s.status
 	status := &batchv1.JobStatus{
-		Active: int32(st.Active), Succeeded: int32(st.Succeeded), Failed: int32(st.Failed), Ready: new(int32(st.Ready)), Terminating: new(int32(st.Stopping)),
-		StartTime: optionalTime(st.Started), CompletedIndexes: st.SucceededIndexes, UncountedTerminatedPods: &batchv1.UncountedTerminatedPods{},
+		Active:                  int32(st.Active),
+		Succeeded:               int32(st.Succeeded),
+		Failed:                  int32(st.Failed),
+		Ready:                   new(int32(st.Ready)),
+		Terminating:             new(int32(st.Stopping)),
+		StartTime:               optionalTime(st.Started),
+		CompletedIndexes:        st.SucceededIndexes,
+		UncountedTerminatedPods: &batchv1.UncountedTerminatedPods{},
 	}
 	if kube.Field[any](o, "spec", "backoffLimitPerIndex") != nil {
 		status.FailedIndexes = &st.FailedIndexes
 	}
 	add := func(name batchv1.JobConditionType, holds bool, reason, message string) {
 		status.Conditions = append(status.Conditions, batchv1.JobCondition{
-			Type: name, Status: conditionStatus(holds), Reason: reason, Message: message, LastProbeTime: s.lastTransition(), LastTransitionTime: s.lastTransition(),
+			Type:               name,
+			Status:             conditionStatus(holds),
+			Reason:             reason,
+			Message:            message,
+			LastProbeTime:      s.lastTransition(),
+			LastTransitionTime: s.lastTransition(),
 		})
 	}
 	addOutcome := func(decided, ended batchv1.JobConditionType, usualReason, message string) {
@@ -68,21 +84,32 @@ func describeJob(s *source, o *kube.Object) any {
 		add(batchv1.JobSuspended, false, "JobResumed", "it has been resumed")
 	}
 	if st.Memory.Failure != "" {
-		addOutcome(batchv1.JobFailureTarget, batchv1.JobFailed, batchv1.JobReasonBackoffLimitExceeded, st.Memory.Failure)
+		addOutcome(batchv1.JobFailureTarget, batchv1.JobFailed, batchv1.JobReasonBackoffLimitExceeded,
+			st.Memory.Failure)
 	} else {
 		status.CompletionTime = optionalTime(st.Finished)
 		if status.CompletionTime != nil || st.Reason != "" {
-			addOutcome(batchv1.JobSuccessCriteriaMet, batchv1.JobComplete, batchv1.JobReasonCompletionsReached, "enough pods have succeeded")
+			addOutcome(batchv1.JobSuccessCriteriaMet, batchv1.JobComplete, batchv1.JobReasonCompletionsReached,
+				"enough pods have succeeded")
 		}
 	}
 	return status
 }
 
 func describeCronJob(s *source, _ *kube.Object) any {
-	status := &batchv1.CronJobStatus{LastScheduleTime: optionalTime(s.status.Scheduled), LastSuccessfulTime: optionalTime(s.status.LastSuccess)}
+	status := &batchv1.CronJobStatus{
+		LastScheduleTime:   optionalTime(s.status.Scheduled),
+		LastSuccessfulTime: optionalTime(s.status.LastSuccess),
+	}
 	for _, name := range slices.Sorted(maps.Keys(s.status.Jobs)) {
 		uid := kube.UID(s.sets.Prefix()+s.name.Namespace+"/"+name, s.status.Jobs[name], "")
-		status.Active = append(status.Active, corev1.ObjectReference{APIVersion: "batch/v1", Kind: "Job", Namespace: s.name.Namespace, Name: name, UID: uid})
+		status.Active = append(status.Active, corev1.ObjectReference{
+			APIVersion: "batch/v1",
+			Kind:       "Job",
+			Namespace:  s.name.Namespace,
+			Name:       name,
+			UID:        uid,
+		})
 	}
 	return status
 }

@@ -38,8 +38,8 @@ type source struct {
 
 // notes are the Rest of a side row.
 type notes struct {
-	// SpecPuts is the row's KV.Version from which on it has had the side row's generation. Until the leader has seen that, Observed is
-	// the observed generation.
+	// SpecPuts is the row's KV.Version from which on it has had the side row's generation. Until the leader has seen
+	// that, Observed is the observed generation.
 	SpecPuts uint64 `json:"specPuts,omitempty"`
 	Observed int64  `json:"observed,omitempty"`
 	// Status is what a client has written. All of it is shown while the cluster's own has the revision StatusAt.
@@ -77,7 +77,9 @@ func (k *kind) readSource(r kube.Reader, name kube.Name) (_ *source, exists bool
 		into = &s.status
 	}
 	kv, _ := r.Get(k.statusPrefix + s.row.Key)
-	if isDryRun := s.row.Mod == 0; json.Unmarshal(kv.Value, into) == nil && (isDryRun || cmp.Or(s.status.Created, s.report.Created) == s.row.Create) {
+	isDryRun := s.row.Mod == 0
+	if json.Unmarshal(kv.Value, into) == nil &&
+		(isDryRun || cmp.Or(s.status.Created, s.report.Created) == s.row.Create) {
 		s.statusAt = kv.Mod
 	} else {
 		s.status, s.report = workload.Status{}, keys.Report{}
@@ -109,7 +111,8 @@ func (k *kind) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 		}
 	}
 	o.Object["status"] = status.Object
-	return kube.NewEntry(s.describeMeta(o), max(s.row.Mod, s.statusAt, s.side.Revision), kube.Encode(kube.Without(o, "metadata"))), nil
+	return kube.NewEntry(s.describeMeta(o), max(s.row.Mod, s.statusAt, s.side.Revision),
+		kube.Encode(kube.Without(o, "metadata"))), nil
 }
 
 // decodeRow returns a version of the row as a normalized object without a status, or nil.
@@ -181,7 +184,9 @@ func (s *source) describeMeta(o *kube.Object) *metav1.ObjectMeta {
 		meta.Annotations[annotationRevision] = strconv.Itoa(newest.Number)
 	}
 	for _, owner := range o.GetOwnerReferences() {
-		if !slices.ContainsFunc(meta.OwnerReferences, func(other metav1.OwnerReference) bool { return other.UID == owner.UID }) {
+		if !slices.ContainsFunc(meta.OwnerReferences, func(other metav1.OwnerReference) bool {
+			return other.UID == owner.UID
+		}) {
 			meta.OwnerReferences = append(meta.OwnerReferences, owner)
 		}
 	}

@@ -1,5 +1,5 @@
-// Package setview shows the rows of Tables.Manifests, Sets and Budgets as Kubernetes' workloads, autoscalers and disruption budgets, and
-// their templates as ReplicaSets and ControllerRevisions.
+// Package setview shows the rows of Tables.Manifests, Sets and Budgets as Kubernetes' workloads, autoscalers and
+// disruption budgets, and their templates as ReplicaSets and ControllerRevisions.
 package setview
 
 import (
@@ -32,7 +32,11 @@ type kind struct {
 
 // New gives the types their views.
 func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
-	deployments := &kind{Type: catalog.Kind("apps", "Deployment"), describe: describeDeployment, conditions: []string{"Available", "Progressing"}}
+	deployments := &kind{
+		Type:       catalog.Kind("apps", "Deployment"),
+		describe:   describeDeployment,
+		conditions: []string{"Available", "Progressing"},
+	}
 	statefulSets := &kind{Type: catalog.Kind("apps", "StatefulSet"), describe: describeStatefulSet}
 	daemonSets := &kind{Type: catalog.Kind("apps", "DaemonSet"), describe: describeDaemonSet}
 	v := &Views{events: catalog.Kind("", "Event"), statefulSets: statefulSets, shared: []*kind{
@@ -43,7 +47,8 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 	for _, k := range v.shared {
 		k.sets = tables.Sets
 	}
-	replicaSets, autoscalers := catalog.Kind("apps", "ReplicaSet"), catalog.Kind("autoscaling", "HorizontalPodAutoscaler")
+	replicaSets := catalog.Kind("apps", "ReplicaSet")
+	autoscalers := catalog.Kind("autoscaling", "HorizontalPodAutoscaler")
 	for _, k := range append([]*kind{
 		{Type: replicaSets, describe: describeReplicaSet},
 		{Type: catalog.Kind("", "ReplicationController"), describe: describeReplicationController},
@@ -56,7 +61,13 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 		}
 		k.statusPrefix = cmp.Or(k.statusPrefix, keys.Statuses)
 		prefixes := k.prefixesBelow("", k.statusPrefix, storage.SidePrefix)
-		k.View = &kube.View{Name: k.table.Prefix, Prefixes: prefixes, Names: storage.NamesBelow(prefixes...), Read: k.readEntry, Write: k.writeChange}
+		k.View = &kube.View{
+			Name:     k.table.Prefix,
+			Prefixes: prefixes,
+			Names:    storage.NamesBelow(prefixes...),
+			Read:     k.readEntry,
+			Write:    k.writeChange,
+		}
 	}
 	catalog.Find("autoscaling", "v1", autoscalers.Plural).View = autoscalers.View
 	addTemplates(replicaSets, asReplicaSet, deployments)

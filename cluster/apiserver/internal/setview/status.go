@@ -39,22 +39,33 @@ func describeDeployment(s *source, o *kube.Object) any {
 	}
 	needed := st.Replicas - countDispensable(o, st.Replicas)
 	available := appsv1.DeploymentCondition{
-		Type: appsv1.DeploymentAvailable, Status: conditionStatus(st.Available >= needed), Reason: "MinimumReplicasAvailable",
-		Message: fmt.Sprintf("%d of its pods must be available", needed), LastUpdateTime: s.lastTransition(), LastTransitionTime: s.lastTransition(),
+		Type:               appsv1.DeploymentAvailable,
+		Status:             conditionStatus(st.Available >= needed),
+		Reason:             "MinimumReplicasAvailable",
+		Message:            fmt.Sprintf("%d of its pods must be available", needed),
+		LastUpdateTime:     s.lastTransition(),
+		LastTransitionTime: s.lastTransition(),
 	}
 	if st.Available < needed {
 		available.Reason = "MinimumReplicasUnavailable"
 	}
 	return &appsv1.DeploymentStatus{
-		ObservedGeneration: s.observedGeneration(), Replicas: int32(st.Active), UpdatedReplicas: int32(st.Updated), ReadyReplicas: int32(st.Ready),
-		AvailableReplicas: int32(st.Available), UnavailableReplicas: int32(max(wanted-st.Available, 0)), TerminatingReplicas: new(int32(st.Stopping)),
-		Conditions: []appsv1.DeploymentCondition{available, s.describeProgress()},
+		ObservedGeneration:  s.observedGeneration(),
+		Replicas:            int32(st.Active),
+		UpdatedReplicas:     int32(st.Updated),
+		ReadyReplicas:       int32(st.Ready),
+		AvailableReplicas:   int32(st.Available),
+		UnavailableReplicas: int32(max(wanted-st.Available, 0)),
+		TerminatingReplicas: new(int32(st.Stopping)),
+		Conditions:          []appsv1.DeploymentCondition{available, s.describeProgress()},
 	}
 }
 
 // countDispensable returns how many pods a Deployment may lack and yet be available.
 func countDispensable(o *kube.Object, replicas int) int {
-	rolling := kube.As[appsv1.DeploymentStrategy](&kube.Object{Object: kube.Field[map[string]any](o, "spec", "strategy")}).RollingUpdate
+	rolling := kube.As[appsv1.DeploymentStrategy](&kube.Object{
+		Object: kube.Field[map[string]any](o, "spec", "strategy"),
+	}).RollingUpdate
 	if rolling == nil {
 		return 0
 	}
@@ -69,7 +80,10 @@ func countDispensable(o *kube.Object, replicas int) int {
 func (s *source) describeProgress() appsv1.DeploymentCondition {
 	st := &s.status
 	c := appsv1.DeploymentCondition{
-		Type: appsv1.DeploymentProgressing, Status: corev1.ConditionTrue, LastTransitionTime: s.lastTransition(), LastUpdateTime: s.lastTransition(),
+		Type:               appsv1.DeploymentProgressing,
+		Status:             corev1.ConditionTrue,
+		LastTransitionTime: s.lastTransition(),
+		LastUpdateTime:     s.lastTransition(),
 	}
 	switch name := s.nameTemplate(s.newestTemplate().Hash); {
 	case st.State == workload.Paused:
@@ -90,35 +104,54 @@ func (s *source) describeProgress() appsv1.DeploymentCondition {
 func describeReplicaSet(s *source, _ *kube.Object) any {
 	st := &s.status
 	return &appsv1.ReplicaSetStatus{
-		ObservedGeneration: s.observedGeneration(), Replicas: int32(st.Active), FullyLabeledReplicas: int32(st.Active), ReadyReplicas: int32(st.Ready),
-		AvailableReplicas: int32(st.Available), TerminatingReplicas: new(int32(st.Stopping)),
+		ObservedGeneration:   s.observedGeneration(),
+		Replicas:             int32(st.Active),
+		FullyLabeledReplicas: int32(st.Active),
+		ReadyReplicas:        int32(st.Ready),
+		AvailableReplicas:    int32(st.Available),
+		TerminatingReplicas:  new(int32(st.Stopping)),
 	}
 }
 
 func describeReplicationController(s *source, _ *kube.Object) any {
 	st := &s.status
 	return &corev1.ReplicationControllerStatus{
-		ObservedGeneration: s.observedGeneration(), Replicas: int32(st.Active), FullyLabeledReplicas: int32(st.Active), ReadyReplicas: int32(st.Ready),
-		AvailableReplicas: int32(st.Available),
+		ObservedGeneration:   s.observedGeneration(),
+		Replicas:             int32(st.Active),
+		FullyLabeledReplicas: int32(st.Active),
+		ReadyReplicas:        int32(st.Ready),
+		AvailableReplicas:    int32(st.Available),
 	}
 }
 
 func describeStatefulSet(s *source, _ *kube.Object) any {
 	st := &s.status
 	return &appsv1.StatefulSetStatus{
-		ObservedGeneration: s.observedGeneration(), Replicas: int32(st.Active + st.Stopping), ReadyReplicas: int32(st.Ready), AvailableReplicas: int32(st.Available),
-		CurrentRevision: s.nameTemplate(st.Memory.Settled), CurrentReplicas: int32(s.findTemplate(st.Memory.Settled).Active),
-		UpdateRevision: s.nameTemplate(s.newestTemplate().Hash), UpdatedReplicas: int32(st.Updated), CollisionCount: new(int32(0)),
+		ObservedGeneration: s.observedGeneration(),
+		Replicas:           int32(st.Active + st.Stopping),
+		ReadyReplicas:      int32(st.Ready),
+		AvailableReplicas:  int32(st.Available),
+		CurrentRevision:    s.nameTemplate(st.Memory.Settled),
+		CurrentReplicas:    int32(s.findTemplate(st.Memory.Settled).Active),
+		UpdateRevision:     s.nameTemplate(s.newestTemplate().Hash),
+		UpdatedReplicas:    int32(st.Updated),
+		CollisionCount:     new(int32(0)),
 	}
 }
 
-// describeDaemonSet makes numbers of nodes out of those of pods. While it surges, a node with two pods counts by its older one.
+// describeDaemonSet makes numbers of nodes out of those of pods. While it surges, a node with two pods counts by its
+// older one.
 func describeDaemonSet(s *source, _ *kube.Object) any {
 	st := &s.status
 	nodes := func(pods int) int32 { return int32(min(max(pods, 0), st.Replicas)) }
 	status := &appsv1.DaemonSetStatus{
-		ObservedGeneration: s.observedGeneration(), DesiredNumberScheduled: int32(st.Replicas), CurrentNumberScheduled: nodes(st.Active),
-		UpdatedNumberScheduled: nodes(st.Updated), NumberReady: nodes(st.Ready), NumberAvailable: nodes(st.Available), NumberUnavailable: nodes(st.Replicas - st.Available),
+		ObservedGeneration:     s.observedGeneration(),
+		DesiredNumberScheduled: int32(st.Replicas),
+		CurrentNumberScheduled: nodes(st.Active),
+		UpdatedNumberScheduled: nodes(st.Updated),
+		NumberReady:            nodes(st.Ready),
+		NumberAvailable:        nodes(st.Available),
+		NumberUnavailable:      nodes(st.Replicas - st.Available),
 	}
 	if extra := max(st.Active-st.Replicas, 0); st.State == workload.Complete || st.Updated == st.Active {
 		status.NumberMisscheduled = int32(extra)

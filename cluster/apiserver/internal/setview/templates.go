@@ -35,8 +35,8 @@ func (s *source) readRevision(hash string) (r struct{ Row, Manifest json.RawMess
 	return r
 }
 
-// readTemplate returns nil if it is not stored. Two templates look the same if they differ in what only Go can say, or by Set.RollOn. Then
-// clients would take the older for the current one, and could not go back to it.
+// readTemplate returns nil if it is not stored. Two templates look the same if they differ in what only Go can say, or
+// by Set.RollOn. Then clients would take the older for the current one, and could not go back to it.
 func (s *source) readTemplate(status workload.TemplateStatus) *template {
 	r, newest := s.readRevision(status.Hash), s.newestTemplate().Hash
 	t := &template{status, r.Row, s.decodeRow(r.Row)}
@@ -49,7 +49,8 @@ func (s *source) readTemplate(status workload.TemplateStatus) *template {
 	return t
 }
 
-// templateView has the objects that clients have stored, and under all other names the templates of some kinds, as NAME-HASH.
+// templateView has the objects that clients have stored, and under all other names the templates of some kinds, as
+// NAME-HASH.
 type templateView struct {
 	stored   *kube.View
 	owners   []*kind
@@ -67,7 +68,11 @@ func addTemplates(t *kube.Type, encode func(*source, *template, *metav1.ObjectMe
 	prefixes = slices.Compact(prefixes)
 	v := templateView{t.View, owners, storage.NamesBelow(prefixes...), encode}
 	t.View = &kube.View{
-		Name: t.View.Name + " and templates", Prefixes: slices.Concat(t.View.Prefixes, prefixes), Names: v.listNames, Read: v.readEntry, Write: v.writeChange,
+		Name:     t.View.Name + " and templates",
+		Prefixes: slices.Concat(t.View.Prefixes, prefixes),
+		Names:    v.listNames,
+		Read:     v.readEntry,
+		Write:    v.writeChange,
 	}
 }
 
@@ -112,7 +117,10 @@ func (v templateView) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, err
 			continue
 		}
 		meta := &metav1.ObjectMeta{
-			Namespace: name.Namespace, Name: name.Name, UID: kube.UID(s.row.Key, s.row.Create, t.Hash), Annotations: t.set.GetAnnotations(),
+			Namespace:         name.Namespace,
+			Name:              name.Name,
+			UID:               kube.UID(s.row.Key, s.row.Create, t.Hash),
+			Annotations:       t.set.GetAnnotations(),
 			CreationTimestamp: metav1.NewTime(cmp.Or(t.Created, s.status.Started)),
 			OwnerReferences:   []metav1.OwnerReference{*metav1.NewControllerRef(&s.side.Metadata, k.GroupVersionKind)},
 		}
@@ -147,19 +155,28 @@ func asReplicaSet(s *source, t *template, meta *metav1.ObjectMeta) []byte {
 		"apiVersion": "apps/v1", "kind": "ReplicaSet",
 		"spec": appsv1.ReplicaSetSpec{Replicas: new(int32(t.Replicas)), MinReadySeconds: spec.MinReadySeconds, Selector: spec.Selector, Template: spec.Template},
 		"status": appsv1.ReplicaSetStatus{
-			ObservedGeneration: 1, Replicas: int32(t.Active), FullyLabeledReplicas: int32(t.Active), ReadyReplicas: int32(t.Ready), AvailableReplicas: int32(t.Available),
+			ObservedGeneration:   1,
+			Replicas:             int32(t.Active),
+			FullyLabeledReplicas: int32(t.Active),
+			ReadyReplicas:        int32(t.Ready),
+			AvailableReplicas:    int32(t.Available),
 		},
 	})
 }
 
 func asControllerRevision(s *source, t *template, meta *metav1.ObjectMeta) []byte {
-	pod, label := &kube.Object{Object: kube.Field[map[string]any](t.set, "spec", "template")}, appsv1.DefaultDaemonSetUniqueLabelKey
+	pod := &kube.Object{Object: kube.Field[map[string]any](t.set, "spec", "template")}
+	label := appsv1.DefaultDaemonSetUniqueLabelKey
 	if s.Kind == "StatefulSet" {
 		label = "controller.kubernetes.io/hash"
 	}
 	meta.Labels, pod.Object["$patch"] = labels.Merge(pod.GetLabels(), labels.Set{label: t.Hash}), "replace"
-	members, _ := json.Marshal(map[string]any{ // kubectl compares the bytes of data with its own, which have escapes for HTML
-		"apiVersion": "apps/v1", "kind": "ControllerRevision", "revision": t.Number, "data": map[string]any{"spec": map[string]any{"template": pod.Object}},
+	members, _ := json.Marshal(map[string]any{
+		// kubectl compares the bytes of data with its own, which have escapes for HTML.
+		"apiVersion": "apps/v1",
+		"kind":       "ControllerRevision",
+		"revision":   t.Number,
+		"data":       map[string]any{"spec": map[string]any{"template": pod.Object}},
 	})
 	return members
 }

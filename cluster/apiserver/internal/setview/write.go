@@ -48,7 +48,8 @@ func (k *kind) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	return s.putSide(tx, c)
 }
 
-// Retire tells the leader of a deletion that finalizers hold, given the store key of a row with pods and what its status says so far.
+// Retire tells the leader of a deletion that finalizers hold, given the store key of a row with pods and what its
+// status says so far.
 func Retire(tx *raftstore.Tx, c *kube.Change, rowKey string, soFar workload.Retirement) error {
 	how := workload.KeepPods
 	switch finalizers := c.New.GetFinalizers(); {
@@ -92,7 +93,8 @@ func (s *source) putRow(tx *raftstore.Tx, c *kube.Change, row *kube.Object) erro
 	if s.isAutoscaled() && after != before && (after != 0 || s.status.Memory.Autoscaler == "") {
 		c.Warnings.Addf("spec.replicas has no effect while the %s is autoscaled", s.Kind)
 	}
-	if s.Kind == "Job" && c.Old == nil && !kube.Field[bool](row, "spec", "manualSelector") && kube.Field[any](row, "spec", "selector") != nil {
+	if s.Kind == "Job" && c.Old == nil && !kube.Field[bool](row, "spec", "manualSelector") &&
+		kube.Field[any](row, "spec", "selector") != nil {
 		c.Warnings.Addf("spec.selector has no effect without spec.manualSelector")
 	}
 	return err
@@ -125,7 +127,8 @@ func (s *source) putSet(tx *raftstore.Tx, c *kube.Change, row *kube.Object) (unr
 		if s.isScalable() && set.Autoscale == nil { // an autoscaler may have left another number than the row's
 			set.Replicas = int(kube.Field[int64](c.Old, "spec", "replicas"))
 		}
-		*set, unread, err = workload.ChangeByManifest(*set, kube.Encode(s.trimToRow(c.Old).Object), kube.Encode(row.Object))
+		*set, unread, err = workload.ChangeByManifest(*set, kube.Encode(s.trimToRow(c.Old).Object),
+			kube.Encode(row.Object))
 		return err
 	}, raftstore.OnLease(s.row.Lease)) // with an option it also puts a row that has not changed
 	return unread, err
@@ -138,8 +141,8 @@ func (k *kind) templateOf(o *kube.Object) any {
 	return kube.Field[any](o, k.templatePath()...)
 }
 
-// findRowWithTemplate returns the stored version of the row whose template is shown as the new object has it, or nil. What is shown has
-// defaults, and lacks what Kubernetes does not know, so storing that would replace the pods.
+// findRowWithTemplate returns the stored version of the row whose template is shown as the new object has it, or nil.
+// What is shown has defaults, and lacks what Kubernetes does not know, so storing that would replace the pods.
 func (s *source) findRowWithTemplate(c *kube.Change) []byte {
 	wanted, current := s.templateOf(c.New), s.templateOf(c.Old)
 	if current == nil {
@@ -167,7 +170,9 @@ func (s *source) putSide(tx *raftstore.Tx, c *kube.Change) error {
 	} else if s.row.Version != s.side.Puts {
 		s.notes.SpecPuts = s.row.Version
 	}
-	maps.DeleteFunc(side.Metadata.Annotations, func(key, _ string) bool { return key != corev1.LastAppliedConfigAnnotation })
+	maps.DeleteFunc(side.Metadata.Annotations, func(key, _ string) bool {
+		return key != corev1.LastAppliedConfigAnnotation
+	})
 	side.Metadata.Labels, side.Rest = nil, kube.Encode(s.notes)
 	side.PutTx(tx, s.row.Key)
 	return err

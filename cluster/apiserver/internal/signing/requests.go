@@ -48,14 +48,18 @@ func prepareRequest(c *kube.Change) {
 	if spec := &r.Spec; c.Old != nil {
 		*spec = kube.As[request](c.Old).Spec
 	} else {
-		spec.Username, spec.UID, spec.Groups, spec.Extra = c.User.Name, c.User.UID, c.User.Groups, map[string]certificatesv1.ExtraValue{}
+		spec.Username = c.User.Name
+		spec.UID = c.User.UID
+		spec.Groups = c.User.Groups
+		spec.Extra = map[string]certificatesv1.ExtraValue{}
 		for key, values := range c.User.Extra {
 			spec.Extra[key] = values
 		}
 	}
 	for i := range r.Status.Conditions {
 		condition := &r.Status.Conditions[i]
-		condition.LastUpdateTime, condition.LastTransitionTime = cmp.Or(condition.LastUpdateTime, metav1.Now()), cmp.Or(condition.LastTransitionTime, metav1.Now())
+		condition.LastUpdateTime, condition.LastTransitionTime =
+			cmp.Or(condition.LastUpdateTime, metav1.Now()), cmp.Or(condition.LastTransitionTime, metav1.Now())
 	}
 	c.New = kube.From(r)
 }
@@ -74,10 +78,13 @@ func validateRequest(_ context.Context, c *kube.Change) (errs field.ErrorList) {
 		}
 		return validateSpec(r.Spec)
 	}
-	for _, kind := range []certificatesv1.RequestConditionType{certificatesv1.CertificateApproved, certificatesv1.CertificateDenied, certificatesv1.CertificateFailed} {
-		isHalfSet := slices.ContainsFunc(r.Status.Conditions, func(c certificatesv1.CertificateSigningRequestCondition) bool {
-			return c.Type == kind && c.Status != corev1.ConditionTrue // other signers may look only at the type
-		})
+	for _, kind := range []certificatesv1.RequestConditionType{
+		certificatesv1.CertificateApproved, certificatesv1.CertificateDenied, certificatesv1.CertificateFailed,
+	} {
+		isHalfSet := slices.ContainsFunc(r.Status.Conditions,
+			func(c certificatesv1.CertificateSigningRequestCondition) bool {
+				return c.Type == kind && c.Status != corev1.ConditionTrue // other signers may look only at the type
+			})
 		if had, has := hasCondition(old, kind), hasCondition(r, kind); had && !has || isHalfSet {
 			errs = append(errs, field.Forbidden(path, string(kind)+" must be True, and cannot be removed"))
 		} else if has && !had && kind != certificatesv1.CertificateFailed && c.Subresource != "approval" {
@@ -121,7 +128,8 @@ func parseRequest(spec certificatesv1.CertificateSigningRequestSpec) (*x509.Cert
 	parsed, err := x509.ParseCertificateRequest(block.Bytes)
 	if err != nil {
 		return nil, err
-	} else if spec.SignerName == clientSigner && (parsed.Subject.CommonName == "" || len(parsed.Subject.CommonName) > authn.MaxName || slices.Contains(parsed.Subject.Organization, authn.Masters)) {
+	} else if spec.SignerName == clientSigner && (parsed.Subject.CommonName == "" ||
+		len(parsed.Subject.CommonName) > authn.MaxName || slices.Contains(parsed.Subject.Organization, authn.Masters)) {
 		return nil, errors.New("must have a common name of 1 to 512 bytes, and not the organization " + authn.Masters)
 	}
 	return parsed, parsed.CheckSignature()
@@ -141,7 +149,13 @@ func (s *Signer) authorizeSigner(ctx context.Context, c *kube.Change) error {
 		return nil
 	}
 	for _, o := range []*kube.Object{c.Old, c.New} {
-		q := &kube.Request{User: c.User, Verb: verb, Group: certificatesv1.GroupName, Resource: "signers", Name: kube.Field[string](o, "spec", "signerName")}
+		q := &kube.Request{
+			User:     c.User,
+			Verb:     verb,
+			Group:    certificatesv1.GroupName,
+			Resource: "signers",
+			Name:     kube.Field[string](o, "spec", "signerName"),
+		}
 		if q.Name == "" || c.User.Name == "" {
 			continue
 		}

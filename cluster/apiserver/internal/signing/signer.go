@@ -25,13 +25,14 @@ func (s *Signer) SignApproved(ctx context.Context) error {
 		if ev.New == nil || !isDue(kube.Typed[request](ev.New)) {
 			return
 		}
-		_, err := s.Registry.Update(ctx, s.requests, kube.NameOf(ev.New.Meta), kube.Options{Subresource: "status"}, func(o *kube.Object) (err error) {
-			if r := kube.As[request](o); isDue(r) {
-				err = s.signRequest(ctx, r)
-				*o = *kube.From(r)
-			}
-			return err
-		})
+		_, err := s.Registry.Update(ctx, s.requests, kube.NameOf(ev.New.Meta), kube.Options{Subresource: "status"},
+			func(o *kube.Object) (err error) {
+				if r := kube.As[request](o); isDue(r) {
+					err = s.signRequest(ctx, r)
+					*o = *kube.From(r)
+				}
+				return err
+			})
 		if err != nil && !apierrors.IsNotFound(err) {
 			fail(err)
 		}
@@ -47,14 +48,21 @@ func isDue(r *request) bool {
 // signRequest takes only the key, the name and the groups of what was asked for.
 func (s *Signer) signRequest(ctx context.Context, r *request) error {
 	parsed, refusal := parseRequest(r.Spec)
-	if !slices.Contains(r.Spec.Usages, certificatesv1.UsageClientAuth) || slices.ContainsFunc(r.Spec.Usages, func(u certificatesv1.KeyUsage) bool {
-		return u != certificatesv1.UsageClientAuth && u != certificatesv1.UsageDigitalSignature && u != certificatesv1.UsageKeyEncipherment
-	}) {
-		refusal = errors.New(`spec.usages must have "client auth", and may have "digital signature" and "key encipherment"`)
+	if !slices.Contains(r.Spec.Usages, certificatesv1.UsageClientAuth) ||
+		slices.ContainsFunc(r.Spec.Usages, func(u certificatesv1.KeyUsage) bool {
+			return u != certificatesv1.UsageClientAuth && u != certificatesv1.UsageDigitalSignature &&
+				u != certificatesv1.UsageKeyEncipherment
+		}) {
+		refusal = errors.New(
+			`spec.usages must have "client auth", and may have "digital signature" and "key encipherment"`,
+		)
 	}
 	if refusal == nil {
 		a, err := s.Issuer.Current(ctx)
-		template, readErr := s.Issuer.DescribeCertificate(ctx, kube.User{Name: parsed.Subject.CommonName, Groups: parsed.Subject.Organization})
+		template, readErr := s.Issuer.DescribeCertificate(ctx, kube.User{
+			Name:   parsed.Subject.CommonName,
+			Groups: parsed.Subject.Organization,
+		})
 		if err = cmp.Or(err, readErr); err != nil {
 			return err
 		}
@@ -62,9 +70,13 @@ func (s *Signer) signRequest(ctx context.Context, r *request) error {
 		r.Status.Certificate, refusal = a.Sign(template, parsed.PublicKey, time.Duration(seconds)*time.Second)
 	}
 	if refusal != nil {
-		r.Status.Certificate, r.Status.Conditions = nil, append(r.Status.Conditions, certificatesv1.CertificateSigningRequestCondition{
-			Type: certificatesv1.CertificateFailed, Status: corev1.ConditionTrue, Reason: "SignerValidationFailure", Message: refusal.Error(),
-		})
+		r.Status.Certificate, r.Status.Conditions =
+			nil, append(r.Status.Conditions, certificatesv1.CertificateSigningRequestCondition{
+				Type:    certificatesv1.CertificateFailed,
+				Status:  corev1.ConditionTrue,
+				Reason:  "SignerValidationFailure",
+				Message: refusal.Error(),
+			})
 	}
 	return nil
 }

@@ -198,9 +198,11 @@ func (s *Store) LastChange(ctx context.Context, views ...*kube.View) (last rafts
 	return last, nil
 }
 
-// Memoize returns build, made to run only if one of the views has changed. So its result is never behind the replica, and needs no
-// goroutine. Calls of build do not overlap.
-func Memoize[T any](s *Store, build func(context.Context) (T, error), views ...*kube.View) func(context.Context) (T, error) {
+// Memoize returns build, made to run only if one of the views has changed. So its result is never behind the replica,
+// and needs no goroutine. Calls of build do not overlap.
+func Memoize[T any](
+	s *Store, build func(context.Context) (T, error), views ...*kube.View,
+) func(context.Context) (T, error) {
 	var value T
 	var staleAt raftstore.Revision
 	turn := make(chan struct{}, 1) // not a mutex, since build may wait for the store

@@ -41,7 +41,9 @@ func (s *Store) List(ctx context.Context, v *kube.View, namespace string) (all [
 }
 
 // Scan yields the objects of a revision in the order of namespace/name, from such a key on. An error ends it.
-func (s *Store) Scan(ctx context.Context, v *kube.View, rev raftstore.Revision, namespace, from string) iter.Seq2[*kube.Entry, error] {
+func (s *Store) Scan(
+	ctx context.Context, v *kube.View, rev raftstore.Revision, namespace, from string,
+) iter.Seq2[*kube.Entry, error] {
 	return func(yield func(*kube.Entry, error) bool) {
 		all, err := s.slotsAt(ctx, v, rev)
 		if err != nil {
@@ -107,8 +109,8 @@ func (s *Store) findSlots(ctx context.Context, v *kube.View, rev raftstore.Revis
 	return all, r.err
 }
 
-// renewSlots empties those that differ between two revisions. That leads from either to the other, so the later pages of a list are
-// as cheap as its first.
+// renewSlots empties those that differ between two revisions. That leads from either to the other, so the later pages
+// of a list are as cheap as its first.
 func (s *Store) renewSlots(ctx context.Context, v *kube.View, all *slots, from, to raftstore.Revision) error {
 	changed := map[string]bool{}
 	for rev := from; rev < to; {

@@ -9,8 +9,9 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// Repeat is the loop of a controller. It runs pass, and again whenever one of the views that this has returned has changed. The pauses
-// grow with the time that a pass takes, so a large and busy cluster gives it at most a fifth of a core. It returns the first error.
+// Repeat is the loop of a controller. It runs pass, and again whenever one of the views that this has returned has
+// changed. The pauses grow with the time that a pass takes, so a large and busy cluster gives it at most a fifth of a
+// core. It returns the first error.
 func (s *Store) Repeat(ctx context.Context, pass func(context.Context) ([]*kube.View, error)) error {
 	const shortestPause = 25 * time.Millisecond
 	for {

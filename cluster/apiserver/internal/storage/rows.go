@@ -31,17 +31,23 @@ func Whole(resource schema.GroupResource) *kube.View {
 		Read: func(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 			var row wholeRow
 			kv, found := r.Get(prefix + name.String())
-			if !found || json.Unmarshal(kv.Value, &row) != nil || row.Metadata == nil || !bytes.HasPrefix(row.Object, []byte("{")) {
+			if !found || json.Unmarshal(kv.Value, &row) != nil || row.Metadata == nil ||
+				!bytes.HasPrefix(row.Object, []byte("{")) {
 				return nil, nil
 			}
-			row.Metadata.Namespace, row.Metadata.Name, row.Metadata.UID = name.Namespace, name.Name, kube.UID(kv.Key, kv.Create, "")
+			row.Metadata.Namespace = name.Namespace
+			row.Metadata.Name = name.Name
+			row.Metadata.UID = kube.UID(kv.Key, kv.Create, "")
 			return kube.NewEntry(row.Metadata, kv.Mod, row.Object), nil
 		},
 		Write: func(tx *raftstore.Tx, c *kube.Change) error {
 			if key := prefix + c.Name.String(); c.Remove {
 				tx.Delete(key)
 			} else {
-				tx.Put(key, kube.Encode(wholeRow{withoutIdentity(*kube.MetaOf(c.New)), kube.Encode(kube.Without(c.New, "metadata"))}))
+				tx.Put(key, kube.Encode(wholeRow{
+					withoutIdentity(*kube.MetaOf(c.New)),
+					kube.Encode(kube.Without(c.New, "metadata")),
+				}))
 			}
 			return nil
 		},
@@ -69,7 +75,8 @@ func NamesBelow(prefixes ...string) func(kube.Reader, string) []kube.Name {
 // Side has what a row of the cluster's cannot hold of its object. It is written in the transaction of the row.
 type Side struct {
 	Metadata metav1.ObjectMeta `json:"metadata"`
-	// Puts is the row's KV.Version once the transaction is done. If the row has another, somebody else has written it since.
+	// Puts is the row's KV.Version once the transaction is done. If the row has another, somebody else has written it
+	// since.
 	Puts uint64 `json:"puts,omitempty"`
 	// Rest is the view's own.
 	Rest json.RawMessage `json:"rest,omitempty"`
@@ -80,7 +87,8 @@ type Side struct {
 // ReadSide returns that of a row, or else an empty one, with the object's name and UID in its Metadata.
 func ReadSide(r kube.Reader, row raftstore.KV, name kube.Name) (s Side) {
 	kv, found := r.Get(SidePrefix + row.Key)
-	if ofEarlierRow := kv.Mod != 0 && kv.Mod < row.Create; found && !ofEarlierRow && json.Unmarshal(kv.Value, &s) == nil {
+	ofEarlierRow := kv.Mod != 0 && kv.Mod < row.Create
+	if found && !ofEarlierRow && json.Unmarshal(kv.Value, &s) == nil {
 		s.Revision = kv.Mod
 	}
 	s.Metadata.Namespace, s.Metadata.Name, s.Metadata.UID = name.Namespace, name.Name, kube.UID(row.Key, row.Create, "")

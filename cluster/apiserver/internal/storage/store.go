@@ -1,5 +1,5 @@
-// Package storage reads, lists, watches and writes the objects of views. It keeps nothing that the store's history could not give again,
-// and nothing at all for a view that nobody asks for.
+// Package storage reads, lists, watches and writes the objects of views. It keeps nothing that the store's history
+// could not give again, and nothing at all for a view that nobody asks for.
 package storage
 
 import (
@@ -53,8 +53,8 @@ var ErrStale = errors.New("the object has been modified; please apply your chang
 
 var errDryRun = errors.New("a dry run")
 
-// Commit makes a change, whose objects have the version of the view, if check agrees in the same transaction. It returns the object as
-// it is then, or nil if that is gone.
+// Commit makes a change, whose objects have the version of the view, if check agrees in the same transaction. It
+// returns the object as it is then, or nil if that is gone.
 func (s *Store) Commit(ctx context.Context, c *kube.Change, check func(*raftstore.Tx) error) (*kube.Entry, error) {
 	var before, after *kube.Entry
 	v := c.Type.View
@@ -62,7 +62,8 @@ func (s *Store) Commit(ctx context.Context, c *kube.Change, check func(*raftstor
 		before, err = v.Read(kube.TxReader{Tx: tx}, c.Name)
 		if err != nil {
 			return err
-		} else if (before == nil) != (c.Old == nil) || before != nil && before.Meta.ResourceVersion != c.Old.GetResourceVersion() {
+		} else if (before == nil) != (c.Old == nil) ||
+			before != nil && before.Meta.ResourceVersion != c.Old.GetResourceVersion() {
 			return ErrStale
 		}
 		if err = check(tx); err == nil {

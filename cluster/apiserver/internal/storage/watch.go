@@ -29,8 +29,8 @@ type Batch struct {
 
 const progressInterval = time.Minute
 
-// Watch yields the changes after a version. Whenever it has caught up, and each minute, it yields an empty Batch. It ends with an
-// error: see kube.IsCompacted.
+// Watch yields the changes after a version. Whenever it has caught up, and each minute, it yields an empty Batch. It
+// ends with an error: see kube.IsCompacted.
 func (s *Store) Watch(ctx context.Context, v *kube.View, after kube.Version) iter.Seq2[Batch, error] {
 	return func(yield func(Batch, error) bool) {
 		progress := time.NewTicker(progressInterval)
@@ -65,7 +65,8 @@ func (s *Store) Watch(ctx context.Context, v *kube.View, after kube.Version) ite
 	}
 }
 
-// eventsAfter repeats those with that very version if there are several, since the client may have got only some of them.
+// eventsAfter repeats those with that very version if there are several, since the client may have got only some of
+// them.
 func eventsAfter(events []Event, after kube.Version) []Event {
 	events = events[sort.Search(len(events), func(i int) bool { return events[i].Version >= after }):]
 	if len(events) > 0 && events[0].Version == after && (len(events) == 1 || events[1].Version != after) {

@@ -27,8 +27,12 @@ import (
 )
 
 var (
-	sessionProtocols = []string{remotecommand.StreamProtocolV4Name, remotecommand.StreamProtocolV3Name, remotecommand.StreamProtocolV2Name}
-	channelProtocols = append([]string{remotecommand.StreamProtocolV5Name, "v4.base64.channel.k8s.io", "base64.channel.k8s.io", "channel.k8s.io", ""}, sessionProtocols...)
+	sessionProtocols = []string{
+		remotecommand.StreamProtocolV4Name, remotecommand.StreamProtocolV3Name, remotecommand.StreamProtocolV2Name,
+	}
+	channelProtocols = append([]string{
+		remotecommand.StreamProtocolV5Name, "v4.base64.channel.k8s.io", "base64.channel.k8s.io", "channel.k8s.io", "",
+	}, sessionProtocols...)
 )
 
 // command is an exec or, without a Command, an attach.
@@ -38,8 +42,20 @@ type command struct {
 }
 
 func (s *Server) serveCommand(w http.ResponseWriter, r *http.Request, q *kube.Request) error {
-	o := corev1.PodExecOptions{Stdin: q.Flag("stdin"), Stdout: q.Flag("stdout"), Stderr: q.Flag("stderr"), TTY: q.Flag("tty"), Container: q.Query.Get("container")}
-	var options runtime.Object = &corev1.PodAttachOptions{Stdin: o.Stdin, Stdout: o.Stdout, Stderr: o.Stderr, TTY: o.TTY, Container: o.Container}
+	o := corev1.PodExecOptions{
+		Stdin:     q.Flag("stdin"),
+		Stdout:    q.Flag("stdout"),
+		Stderr:    q.Flag("stderr"),
+		TTY:       q.Flag("tty"),
+		Container: q.Query.Get("container"),
+	}
+	var options runtime.Object = &corev1.PodAttachOptions{
+		Stdin:     o.Stdin,
+		Stdout:    o.Stdout,
+		Stderr:    o.Stderr,
+		TTY:       o.TTY,
+		Container: o.Container,
+	}
 	if q.Subresource == "exec" {
 		o.Command, options = q.Query["command"], &o
 	}
@@ -68,8 +84,14 @@ func (c command) serveSocket(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer s.close()
-	inputs, result := s.inputs(ctx, remotecommand.StreamStdIn, remotecommand.StreamResize), s.output(remotecommand.StreamErr)
-	o := state.ExecOptions{Container: c.Container, Command: c.Command, TTY: c.TTY, Resize: followSizes(inputs[1], &s.running)}
+	inputs := s.inputs(ctx, remotecommand.StreamStdIn, remotecommand.StreamResize)
+	result := s.output(remotecommand.StreamErr)
+	o := state.ExecOptions{
+		Container: c.Container,
+		Command:   c.Command,
+		TTY:       c.TTY,
+		Resize:    followSizes(inputs[1], &s.running),
+	}
 	if c.Stdin {
 		o.Stdin = inputs[0]
 	} else {
@@ -102,7 +124,13 @@ func (c command) serveSession(w http.ResponseWriter, r *http.Request) error {
 	if byType == nil {
 		return nil
 	}
-	o := state.ExecOptions{Container: c.Container, Command: c.Command, TTY: c.TTY, Stdout: byType[corev1.StreamTypeStdout], Stderr: byType[corev1.StreamTypeStderr]}
+	o := state.ExecOptions{
+		Container: c.Container,
+		Command:   c.Command,
+		TTY:       c.TTY,
+		Stdout:    byType[corev1.StreamTypeStdout],
+		Stderr:    byType[corev1.StreamTypeStderr],
+	}
 	if c.Stdin {
 		o.Stdin = wholeInput{byType[corev1.StreamTypeStdin], func() bool { return s.hasEnded(ctx) }}
 	}
@@ -130,7 +158,10 @@ func (c command) serveSession(w http.ResponseWriter, r *http.Request) error {
 func (c command) awaitStreams(ctx context.Context, s *session) map[string]httpstream.Stream {
 	defer time.AfterFunc(patience, s.cancel).Stop()
 	byType, missing := map[string]httpstream.Stream{}, map[string]bool{
-		corev1.StreamTypeError: true, corev1.StreamTypeStdin: c.Stdin, corev1.StreamTypeStdout: c.Stdout, corev1.StreamTypeStderr: c.Stderr,
+		corev1.StreamTypeError:  true,
+		corev1.StreamTypeStdin:  c.Stdin,
+		corev1.StreamTypeStdout: c.Stdout,
+		corev1.StreamTypeStderr: c.Stderr,
 		corev1.StreamTypeResize: c.TTY && s.protocol != remotecommand.StreamProtocolV2Name,
 	}
 	for maps.DeleteFunc(missing, func(_ string, wanted bool) bool { return !wanted }); len(missing) > 0; {
@@ -174,7 +205,11 @@ func writeResult(to io.Writer, protocol string, err error) {
 	if exit, ok := errors.AsType[*state.ExitError](err); ok {
 		status = metav1.Status{
 			Status: metav1.StatusFailure, Reason: remotecommand.NonZeroExitCodeReason, Message: exit.Error(),
-			Details: &metav1.StatusDetails{Causes: []metav1.StatusCause{{Type: remotecommand.ExitCodeCauseType, Message: strconv.Itoa(min(exit.Code, math.MaxUint8))}}},
+			Details: &metav1.StatusDetails{
+				Causes: []metav1.StatusCause{
+					{Type: remotecommand.ExitCodeCauseType, Message: strconv.Itoa(min(exit.Code, math.MaxUint8))},
+				},
+			},
 		}
 	} else if err != nil {
 		status = kube.StatusOf(err)

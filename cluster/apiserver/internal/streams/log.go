@@ -49,7 +49,9 @@ func parseLogQuery(q *kube.Request) (l logQuery, err error) {
 			return l, badRequest("sinceTime is %.40q; must be as in RFC 3339", q.Query.Get("sinceTime"))
 		}
 	}
-	l.showsTimes, l.onlyNew, l.limit = q.Flag("timestamps"), tail == 0 && q.Query.Has("tailLines"), int64(cmp.Or(limit, math.MaxInt64))
+	l.showsTimes = q.Flag("timestamps")
+	l.onlyNew = tail == 0 && q.Query.Has("tailLines")
+	l.limit = int64(cmp.Or(limit, math.MaxInt64))
 	l.LogOptions = state.LogOptions{
 		Container: q.Query.Get("container"), Tail: int(min(tail, math.MaxInt32)), Previous: q.Flag("previous"),
 		Follow: q.Flag("follow") && !q.Flag("previous"), Timestamps: l.showsTimes || !l.since.IsZero(),
@@ -75,7 +77,11 @@ func (s *Server) serveLog(w http.ResponseWriter, r *http.Request, q *kube.Reques
 	w.WriteHeader(http.StatusOK)
 	flush := http.NewResponseController(w).Flush
 	_ = flush()
-	if r.Method != http.MethodHead && l.copyLines(writerFunc(func(b []byte) (int, error) { n, err := w.Write(b); _ = flush(); return n, err }), log) != nil {
+	if r.Method != http.MethodHead && l.copyLines(writerFunc(func(b []byte) (int, error) {
+		n, err := w.Write(b)
+		_ = flush()
+		return n, err
+	}), log) != nil {
 		breakOff(w)
 	}
 	return nil
@@ -108,7 +114,9 @@ func (s *Server) openLog(ctx context.Context, q *kube.Request, l *logQuery) (log
 	if l.Previous && exit == nil {
 		return nil, badRequest("previous terminated container %q in pod %q not found", container.Name, pod.Name)
 	}
-	isStep := slices.ContainsFunc(pod.Init, func(c workload.Container) bool { return c.Name == container.Name && !c.Sidecar })
+	isStep := slices.ContainsFunc(pod.Init, func(c workload.Container) bool {
+		return c.Name == container.Name && !c.Sidecar
+	})
 	if pod.Status.Node == "" || isStep && exit != nil && exit.Code == 0 {
 		l.Follow = false
 	}

@@ -25,8 +25,8 @@ const (
 	maxForwarded    = 1024 // connections of one session
 	maxChannelPorts = 32
 
-	// DialPod cannot pass on the end of one direction, and kubectl does not tell it from the end of both. So after its client's input, a pod
-	// may go on until it pauses for lastPause, and at most for lastAnswer.
+	// DialPod cannot pass on the end of one direction, and kubectl does not tell it from the end of both. So after its
+	// client's input, a pod may go on until it pauses for lastPause, and at most for lastAnswer.
 	lastPause  = 2 * time.Second
 	lastAnswer = time.Minute
 )
@@ -110,7 +110,8 @@ func (f forwarder) serveSession(ctx context.Context, s *session) {
 	}
 }
 
-// serveChannels is for the clients without SPDY. Each port has one connection, and two channels that begin with its number.
+// serveChannels is for the clients without SPDY. Each port has one connection, and two channels that begin with its
+// number.
 func (f forwarder) serveChannels(w http.ResponseWriter, r *http.Request) error {
 	if len(f.ports) == 0 || len(f.ports) > maxChannelPorts {
 		return badRequest("ports must have 1 to %d numbers", maxChannelPorts)
@@ -140,8 +141,11 @@ func (f forwarder) serveChannels(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// joinPort returns only an error of connecting, since kubectl gives up all connections at the error of one. The caller ends the input.
-func (f forwarder) joinPort(ctx context.Context, port uint16, input io.Reader, output io.Writer, running *sync.WaitGroup) error {
+// joinPort returns only an error of connecting, since kubectl gives up all connections at the error of one. The caller
+// ends the input.
+func (f forwarder) joinPort(
+	ctx context.Context, port uint16, input io.Reader, output io.Writer, running *sync.WaitGroup,
+) error {
 	if len(f.ports) > 0 && !slices.Contains(f.ports, int32(port)) {
 		return fmt.Errorf("port %d is not among the request's ports", port)
 	}

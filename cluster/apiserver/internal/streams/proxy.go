@@ -21,8 +21,12 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 )
 
-// passedHeaders begin the names of all headers that a pod gets. Any other may be what Config.Authenticate knows a user by.
-var passedHeaders = []string{"Accept", "Cache-Control", "Connection", "Content-", "If-", "Last-Event-Id", "Range", "Sec-Websocket-", "Upgrade", "User-Agent"}
+// passedHeaders begin the names of all headers that a pod gets. Any other may be what Config.Authenticate knows a user
+// by.
+var passedHeaders = []string{
+	"Accept", "Cache-Control", "Connection", "Content-", "If-", "Last-Event-Id", "Range", "Sec-Websocket-", "Upgrade",
+	"User-Agent",
+}
 
 func (s *Server) serveProxy(w http.ResponseWriter, r *http.Request, q *kube.Request) error {
 	scheme, name, port, isValid := utilnet.SplitSchemeNamePort(q.Name)
@@ -72,13 +76,17 @@ type mount struct {
 
 func (m mount) passRequest(w http.ResponseWriter, r *http.Request, pod net.Conn) (failure error) {
 	proxy := httputil.ReverseProxy{
-		Rewrite: m.rewriteRequest, ModifyResponse: m.rewriteAnswer, FlushInterval: -1, ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug),
+		Rewrite:        m.rewriteRequest,
+		ModifyResponse: m.rewriteAnswer,
+		FlushInterval:  -1,
+		ErrorLog:       slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug),
 		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) {
 			failure = unavailable("asking the pod: %v", err)
 		},
 		Transport: &http.Transport{
-			DialContext:       func(context.Context, string, string) (net.Conn, error) { return pod, nil },
-			TLSClientConfig:   &tls.Config{InsecureSkipVerify: true}, // its node has vouched for the pod, and no authority is known for it
+			DialContext: func(context.Context, string, string) (net.Conn, error) { return pod, nil },
+			// Its node has vouched for the pod, and no authority is known for it.
+			TLSClientConfig:   &tls.Config{InsecureSkipVerify: true},
 			DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: 256 << 10,
 		},
 	}
@@ -108,7 +116,9 @@ func (w finalAnswer) WriteHeader(code int) {
 func (m mount) rewriteRequest(r *httputil.ProxyRequest) {
 	r.Out.URL, r.Out.Host, r.Out.Trailer = m.asked, "", nil
 	h := r.Out.Header
-	protocols := slices.DeleteFunc(splitList(h.Values(protocolHeader)), func(p string) bool { return strings.Contains(p, "authorization.k8s.io") })
+	protocols := slices.DeleteFunc(splitList(h.Values(protocolHeader)), func(p string) bool {
+		return strings.Contains(p, "authorization.k8s.io")
+	})
 	maps.DeleteFunc(h, func(name string, _ []string) bool { return !hasAnyPrefix(name, passedHeaders) })
 	h.Del(protocolHeader)
 	if len(protocols) > 0 {

@@ -17,7 +17,8 @@ import (
 
 // originHeaders begin the names of the headers with which a pod would speak for the whole server.
 var originHeaders = []string{
-	"Access-Control-", "Alt-Svc", "Audit-Id", "Clear-Site-Data", "Nel", "Refresh", "Report", "Service-Worker-", "Set-Cookie", "Strict-Transport-Security",
+	"Access-Control-", "Alt-Svc", "Audit-Id", "Clear-Site-Data", "Nel", "Refresh", "Report", "Service-Worker-",
+	"Set-Cookie", "Strict-Transport-Security",
 	"Use-As-Dictionary", "Www-Authenticate",
 }
 
@@ -27,7 +28,8 @@ const maxRewrittenBytes = 2 << 20
 
 func (m mount) rewriteAnswer(r *http.Response) error {
 	maps.DeleteFunc(r.Header, func(name string, _ []string) bool { return hasAnyPrefix(name, originHeaders) })
-	// This gives a document an origin of its own, without the page's token. A browser enforces each policy, so the pod's cannot lift it.
+	// This gives a document an origin of its own, without the page's token. A browser enforces each policy, so the
+	// pod's cannot lift it.
 	r.Header.Add("Content-Security-Policy", "sandbox allow-scripts allow-forms")
 	if location := r.Header.Get("Location"); location != "" {
 		if moved, isOwn := m.moveLink(location); isOwn {
@@ -37,7 +39,8 @@ func (m mount) rewriteAnswer(r *http.Response) error {
 		}
 	}
 	media, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type"))
-	isWhole := r.StatusCode != http.StatusPartialContent && r.StatusCode != http.StatusSwitchingProtocols && r.Body != http.NoBody
+	isWhole := r.StatusCode != http.StatusPartialContent && r.StatusCode != http.StatusSwitchingProtocols &&
+		r.Body != http.NoBody
 	if media != "text/html" || !isWhole || r.Header.Get("Content-Encoding") != "" {
 		return nil
 	}
@@ -56,7 +59,8 @@ func (m mount) rewriteAnswer(r *http.Response) error {
 // moveLink returns a path below the prefix, if the link leads to the pod.
 func (m mount) moveLink(link string) (_ string, isOwn bool) {
 	u, err := m.asked.Parse(link)
-	if err != nil || u.Scheme != m.asked.Scheme || u.Host != m.asked.Host && (u.Port() != "" || u.Hostname() != m.asked.Hostname()) {
+	if err != nil || u.Scheme != m.asked.Scheme ||
+		u.Host != m.asked.Host && (u.Port() != "" || u.Hostname() != m.asked.Hostname()) {
 		return "", false
 	}
 	moved := path.Clean("/" + u.Path) // its dots may have been escaped
@@ -66,7 +70,12 @@ func (m mount) moveLink(link string) (_ string, isOwn bool) {
 	if !strings.HasPrefix(moved+"/", m.prefix+"/") { // a pod may know where it is shown
 		moved = m.prefix + moved
 	}
-	return (&url.URL{Path: moved, RawPath: m.prefix + u.RawPath, RawQuery: u.RawQuery, Fragment: u.Fragment}).String(), true
+	return (&url.URL{
+		Path:     moved,
+		RawPath:  m.prefix + u.RawPath,
+		RawQuery: u.RawQuery,
+		Fragment: u.Fragment,
+	}).String(), true
 }
 
 // moveLinks leaves relative links as they are, and all tags without others.

@@ -36,9 +36,12 @@ func (s *Server) findPodPort(ctx context.Context, q *kube.Request, name, port st
 	return t, err
 }
 
-// authorizeTarget asks for more if the port is not declared: it may be private to the pod's localhost, which DialPod reaches.
+// authorizeTarget asks for more if the port is not declared: it may be private to the pod's localhost, which DialPod
+// reaches.
 func (s *Server) authorizeTarget(ctx context.Context, q *kube.Request, t target) error {
-	if slices.ContainsFunc(t.pod.Ports, func(p clusterparts.PodPort) bool { return isTCP(p.Protocol) && p.Port == t.port }) {
+	if slices.ContainsFunc(t.pod.Ports, func(p clusterparts.PodPort) bool {
+		return isTCP(p.Protocol) && p.Port == t.port
+	}) {
 		return nil
 	}
 	forward := *q
@@ -60,7 +63,9 @@ func (s *Server) findEndpoint(ctx context.Context, q *kube.Request, name, port s
 	}
 	pod, ready := "", 0
 	for _, slice := range service.Slices {
-		k := slices.IndexFunc(slice.Ports, func(p clusterparts.EndpointPort) bool { return p.Name == service.Ports[i].Name && p.Port != 0 })
+		k := slices.IndexFunc(slice.Ports, func(p clusterparts.EndpointPort) bool {
+			return p.Name == service.Ports[i].Name && p.Port != 0
+		})
 		for _, e := range slice.Endpoints {
 			if k < 0 || !e.Ready || e.Pod == "" {
 				continue
@@ -79,7 +84,8 @@ func (s *Server) findEndpoint(ctx context.Context, q *kube.Request, name, port s
 	} else if err != nil {
 		return t, err
 	}
-	if k := slices.Index(t.pod.Status.Ports, t.port); k >= 0 && k < len(t.pod.Ports) { // it is the node's port that stands for the pod's
+	if k := slices.Index(t.pod.Status.Ports, t.port); k >= 0 && k < len(t.pod.Ports) {
+		// It is the node's port that stands for the pod's.
 		t.port = t.pod.Ports[k].Port
 	}
 	return t, nil

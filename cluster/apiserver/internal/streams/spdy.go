@@ -49,8 +49,8 @@ func (c carrier) Write(b []byte) (int, error) {
 // Close hides the error, for which the library would keep a goroutine.
 func (c carrier) Close() error { c.Conn.Close(); return nil }
 
-// acceptSession also returns a context that ends with the connection. It takes the connection over by itself, since the library has no
-// way to end one whose client does not read.
+// acceptSession also returns a context that ends with the connection. It takes the connection over by itself, since the
+// library has no way to end one whose client does not read.
 func acceptSession(w http.ResponseWriter, r *http.Request, protocols ...string) (context.Context, *session, error) {
 	if !httpstream.IsUpgradeRequest(r) || !strings.EqualFold(r.Header.Get("Upgrade"), spdy.HeaderSpdy31) {
 		return nil, nil, badRequest("the request must upgrade to WebSocket or to %s", spdy.HeaderSpdy31)
@@ -64,13 +64,15 @@ func acceptSession(w http.ResponseWriter, r *http.Request, protocols ...string) 
 		return nil, nil, badRequest("the connection cannot be upgraded: %v", err)
 	}
 	const answer = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n%s: %s\r\n\r\n"
-	_, _ = fmt.Fprintf(conn, answer, spdy.HeaderSpdy31, httpstream.HeaderProtocolVersion, protocol) // the first read fails too
+	// The first read fails too.
+	_, _ = fmt.Fprintf(conn, answer, spdy.HeaderSpdy31, httpstream.HeaderProtocolVersion, protocol)
 	return startSession(r.Context(), carrier{Conn: conn, in: buffered, out: conn}, protocol)
 }
 
 // tunnelSession has its bytes in the messages of a WebSocket.
 func tunnelSession(ctx context.Context, s *socket) (context.Context, *session, error) {
-	return startSession(ctx, carrier{Conn: s.conn.NetConn(), in: websocket.JoinMessages(s.conn, ""), out: s}, s.conn.Subprotocol())
+	return startSession(ctx, carrier{Conn: s.conn.NetConn(), in: websocket.JoinMessages(s.conn, ""), out: s},
+		s.conn.Subprotocol())
 }
 
 func startSession(ctx context.Context, below carrier, protocol string) (_ context.Context, _ *session, err error) {
@@ -136,7 +138,8 @@ func (s *session) close() {
 	s.running.Wait()
 }
 
-// wholeInput tells the end of a stream from that of its connection, so that a command does not take a part of its input for all.
+// wholeInput tells the end of a stream from that of its connection, so that a command does not take a part of its input
+// for all.
 type wholeInput struct {
 	io.Reader
 	isBroken func() bool

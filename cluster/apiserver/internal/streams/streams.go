@@ -1,5 +1,5 @@
-// Package streams serves the subresources that lead into a pod: log, exec, attach, portforward and proxy. All go through the pod's node,
-// by the pod's name, so no request makes the server dial an address.
+// Package streams serves the subresources that lead into a pod: log, exec, attach, portforward and proxy. All go
+// through the pod's node, by the pod's name, so no request makes the server dial an address.
 package streams
 
 import (
@@ -43,10 +43,11 @@ type Server struct {
 }
 
 const (
-	// patience is how long a client may take to open its streams, and to hang up after the end. To close earlier, with its input unread,
-	// would reset the connection, and could lose the last output.
+	// patience is how long a client may take to open its streams, and to hang up after the end. To close earlier, with
+	// its input unread, would reset the connection, and could lose the last output.
 	patience = 30 * time.Second
-	// keepAlive is how often something is sent to a client. That finds one that has gone while the pod does not take its input.
+	// keepAlive is how often something is sent to a client. That finds one that has gone while the pod does not take
+	// its input.
 	keepAlive = 10 * time.Second
 )
 
@@ -54,9 +55,21 @@ const (
 func (s *Server) AddSubresources(pods, services *kube.Type) {
 	connect, all := []string{"create", "get"}, []string{"create", "delete", "get", "patch", "update"}
 	pods.Subresources["log"] = &kube.Subresource{Serve: withoutPath(s.serveLog), Verbs: []string{"get"}, Kind: "Pod"}
-	pods.Subresources["exec"] = &kube.Subresource{Serve: withoutPath(s.serveCommand), Verbs: connect, Kind: "PodExecOptions"}
-	pods.Subresources["attach"] = &kube.Subresource{Serve: withoutPath(s.serveCommand), Verbs: connect, Kind: "PodAttachOptions"}
-	pods.Subresources["portforward"] = &kube.Subresource{Serve: withoutPath(s.forwardPorts), Verbs: connect, Kind: "PodPortForwardOptions"}
+	pods.Subresources["exec"] = &kube.Subresource{
+		Serve: withoutPath(s.serveCommand),
+		Verbs: connect,
+		Kind:  "PodExecOptions",
+	}
+	pods.Subresources["attach"] = &kube.Subresource{
+		Serve: withoutPath(s.serveCommand),
+		Verbs: connect,
+		Kind:  "PodAttachOptions",
+	}
+	pods.Subresources["portforward"] = &kube.Subresource{
+		Serve: withoutPath(s.forwardPorts),
+		Verbs: connect,
+		Kind:  "PodPortForwardOptions",
+	}
 	pods.Subresources["proxy"] = &kube.Subresource{Serve: s.serveProxy, Verbs: all, Kind: "PodProxyOptions"}
 	services.Subresources["proxy"] = &kube.Subresource{Serve: s.serveProxy, Verbs: all, Kind: "ServiceProxyOptions"}
 }
@@ -101,7 +114,8 @@ func (s *Server) enterPod(ctx context.Context, q *kube.Request, options runtime.
 }
 
 func (s *Server) admitOptions(ctx context.Context, q *kube.Request, options runtime.Object) error {
-	options.GetObjectKind().SetGroupVersionKind(corev1.SchemeGroupVersion.WithKind(reflect.TypeOf(options).Elem().Name()))
+	options.GetObjectKind().
+		SetGroupVersionKind(corev1.SchemeGroupVersion.WithKind(reflect.TypeOf(options).Elem().Name()))
 	return s.Admit(ctx, q, kube.From(options))
 }
 
@@ -118,7 +132,8 @@ func splitList(values []string) []string {
 	return strings.FieldsFunc(strings.Join(values, ","), func(r rune) bool { return r == ',' || r == ' ' || r == '\t' })
 }
 
-// chooseProtocol returns the first that the client offers in a header. No offer is that of "". The error quotes none, since one may be a token.
+// chooseProtocol returns the first that the client offers in a header. No offer is that of "". The error quotes none,
+// since one may be a token.
 func chooseProtocol(r *http.Request, header string, known []string) (string, error) {
 	offered := splitList(r.Header.Values(header))
 	if len(offered) == 0 {

@@ -20,8 +20,8 @@ const (
 	closeChannel   = 255 // from v5 on, its message names a channel whose input has ended
 )
 
-// socket is a WebSocket. Unlike those of k8s.io/streaming, it tells when its client has gone, holds no whole message in memory, and
-// writes nothing to the process's log.
+// socket is a WebSocket. Unlike those of k8s.io/streaming, it tells when its client has gone, holds no whole message in
+// memory, and writes nothing to the process's log.
 type socket struct {
 	conn     *websocket.Conn
 	isBase64 bool
@@ -45,7 +45,12 @@ func acceptSocket(w http.ResponseWriter, r *http.Request, protocols ...string) (
 		return nil, nil, badRequest("%v", err)
 	}
 	ctx, cancel := context.WithCancel(r.Context())
-	s := &socket{conn: conn, isBase64: strings.Contains(protocol, "base64."), cancel: cancel, turn: make(chan struct{}, 1)}
+	s := &socket{
+		conn:     conn,
+		isBase64: strings.Contains(protocol, "base64."),
+		cancel:   cancel,
+		turn:     make(chan struct{}, 1),
+	}
 	pings := make(chan string, 1)
 	conn.SetPingHandler(func(data string) error { // the default one fails the connection of a client that reads slowly
 		select {
@@ -68,7 +73,8 @@ func (s *socket) sendPongs(ctx context.Context, pings <-chan string) {
 		case <-ctx.Done():
 			return
 		}
-		if err := s.conn.WriteControl(websocket.PongMessage, []byte(data), time.Time{}); err != nil && !errors.Is(err, websocket.ErrCloseSent) {
+		err := s.conn.WriteControl(websocket.PongMessage, []byte(data), time.Time{})
+		if err != nil && !errors.Is(err, websocket.ErrCloseSent) {
 			s.cancel()
 		}
 	}
@@ -76,7 +82,8 @@ func (s *socket) sendPongs(ctx context.Context, pings <-chan string) {
 
 // finish tells the client that all has been sent, and waits for it to hang up.
 func (s *socket) finish(ctx context.Context) {
-	if s.conn.WriteControl(websocket.CloseMessage, websocket.FormatCloseMessage(websocket.CloseNormalClosure, ""), time.Time{}) == nil {
+	if s.conn.WriteControl(websocket.CloseMessage, websocket.FormatCloseMessage(websocket.CloseNormalClosure, ""),
+		time.Time{}) == nil {
 		retry.Sleep(ctx, patience)
 	}
 }

@@ -55,16 +55,22 @@ func addColumns(t *kube.Type, rows Rows) {
 	scalars, hasPods := scalarsOf(rows.Type), rows.StatusPrefix != ""
 	t.Columns = []metav1.TableColumnDefinition{{Name: "Name", Type: "string", Format: "name"}}
 	if hasPods {
-		t.Columns = append(t.Columns, metav1.TableColumnDefinition{Name: "Ready", Type: "string"}, metav1.TableColumnDefinition{Name: "State", Type: "string"})
+		t.Columns = append(t.Columns, metav1.TableColumnDefinition{Name: "Ready", Type: "string"},
+			metav1.TableColumnDefinition{Name: "State", Type: "string"})
 	}
 	for i, s := range scalars {
-		t.Columns = append(t.Columns, metav1.TableColumnDefinition{Name: s.name, Type: "string", Priority: int32(min(i/narrowColumns, 1))})
+		t.Columns = append(t.Columns, metav1.TableColumnDefinition{
+			Name:     s.name,
+			Type:     "string",
+			Priority: int32(min(i/narrowColumns, 1)),
+		})
 	}
 	t.Columns = append(t.Columns, metav1.TableColumnDefinition{Name: "Age", Type: "string"})
 	t.Cells = func(o *kube.Object) []any {
 		cells := []any{o.GetName()}
 		if hasPods {
-			cells = append(cells, fmt.Sprint(kube.Field[int64](o, "status", "ready"), "/", kube.Field[int64](o, "status", "replicas")), kube.Field[string](o, "status", "state"))
+			cells = append(cells, fmt.Sprint(kube.Field[int64](o, "status", "ready"),
+				"/", kube.Field[int64](o, "status", "replicas")), kube.Field[string](o, "status", "state"))
 		}
 		for _, s := range scalars {
 			cells = append(cells, fmt.Sprintf("%.60s", fmt.Sprint(s.valueIn(o))))

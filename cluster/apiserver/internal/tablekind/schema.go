@@ -22,7 +22,8 @@ var (
 
 func implements(t, marshaler reflect.Type) bool { return reflect.PointerTo(t).Implements(marshaler) }
 
-// schemaOf describes what encoding/json makes of a type. A structural schema has no references, so a type within itself is any value.
+// schemaOf describes what encoding/json makes of a type. A structural schema has no references, so a type within itself
+// is any value.
 func schemaOf(t reflect.Type, outer []reflect.Type) props {
 	anything := props{XPreserveUnknownFields: new(true), Nullable: true}
 	switch zero := reflect.Zero(t); {
@@ -56,7 +57,14 @@ func schemaOf(t reflect.Type, outer []reflect.Type) props {
 		}
 		return props{Type: "array", Nullable: true, Items: &apiextensionsv1.JSONSchemaPropsOrArray{Schema: &item}}
 	case reflect.Map:
-		return props{Type: "object", Nullable: true, AdditionalProperties: &apiextensionsv1.JSONSchemaPropsOrBool{Allows: true, Schema: new(schemaOf(t.Elem(), outer))}}
+		return props{
+			Type:     "object",
+			Nullable: true,
+			AdditionalProperties: &apiextensionsv1.JSONSchemaPropsOrBool{
+				Allows: true,
+				Schema: new(schemaOf(t.Elem(), outer)),
+			},
+		}
 	case reflect.Struct:
 		s := props{Type: "object", Properties: map[string]props{}}
 		for _, m := range membersOf(t, outer) {

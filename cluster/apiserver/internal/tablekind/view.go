@@ -59,7 +59,11 @@ func Complete(t *kube.Type, rows Rows, log *slog.Logger) {
 	members := []reflect.StructField{{Name: "Spec", Type: rows.Type, Tag: `json:"spec"`}}
 	prefixes := []string{rows.Prefix, storage.SidePrefix + rows.Prefix}
 	if rows.StatusPrefix != "" {
-		members = append(members, reflect.StructField{Name: "Status", Type: reflect.TypeFor[*status](), Tag: `json:"status,omitempty"`})
+		members = append(members, reflect.StructField{
+			Name: "Status",
+			Type: reflect.TypeFor[*status](),
+			Tag:  `json:"status,omitempty"`,
+		})
 		prefixes, t.Prepare = append(prefixes, rows.StatusPrefix+rows.Prefix), keepStatus
 	}
 	t.Schema = kube.Encode(schemaOf(reflect.StructOf(members), nil))
@@ -68,7 +72,13 @@ func Complete(t *kube.Type, rows Rows, log *slog.Logger) {
 		reflect.StructField{Name: "Kind", Type: reflect.TypeFor[string](), Tag: `json:"kind"`},
 		reflect.StructField{Name: "Metadata", Type: reflect.TypeFor[metav1.ObjectMeta](), Tag: `json:"metadata"`},
 	))}
-	t.View = &kube.View{Name: rows.Prefix, Prefixes: prefixes, Names: v.namesOfKey, Read: v.readObject, Write: v.writeObject}
+	t.View = &kube.View{
+		Name:     rows.Prefix,
+		Prefixes: prefixes,
+		Names:    v.namesOfKey,
+		Read:     v.readObject,
+		Write:    v.writeObject,
+	}
 	t.Normalize, t.HasGeneration = v.normalizeObject, true
 	addColumns(t, rows)
 }
@@ -110,7 +120,9 @@ func (v *view) namesOfKey(r kube.Reader, key string) []kube.Name {
 }
 
 func (v *view) reportHidden(key string, why error) {
-	v.warned.Do(func() { v.log.Warn("the API does not show some rows", "kind", v.t.Kind, "example", key, "error", why) })
+	v.warned.Do(func() {
+		v.log.Warn("the API does not show some rows", "kind", v.t.Kind, "example", key, "error", why)
+	})
 }
 
 // findRow takes a key without a slash to be in the default namespace, as a workload.Owner does.
@@ -139,7 +151,8 @@ func (v *view) readObject(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 		return nil, nil
 	}
 	side, members := storage.ReadSide(r, row, name), v.t.Empty().Object
-	side.Metadata.Generation = cmp.Or(int64(row.Version), side.Metadata.Generation) // in a dry run the row has no version
+	// In a dry run the row has no version.
+	side.Metadata.Generation = cmp.Or(int64(row.Version), side.Metadata.Generation)
 	var statusRevision raftstore.Revision
 	members["spec"] = spec
 	if v.StatusPrefix != "" {
@@ -185,8 +198,10 @@ func (v *view) writeObject(tx *raftstore.Tx, c *kube.Change) error {
 	err := v.writeRow(tx, strings.TrimPrefix(key, v.Prefix), c)
 	if err != nil && len(kube.FieldErrors(err)) == 0 {
 		return c.Forbid("%w", err) // it is Admit's: one of the store fails the transaction by itself
-	} else if invalid, _ := errors.AsType[*clusterparts.FieldError](err); err != nil && v.StatusPrefix != "" && !strings.HasPrefix(invalid.Path, "spec") {
-		return &clusterparts.FieldError{Path: "spec", Reason: "gives no valid set: " + err.Error()} // whose fields the object lacks
+	} else if invalid, _ := errors.AsType[*clusterparts.FieldError](err); err != nil && v.StatusPrefix != "" &&
+		!strings.HasPrefix(invalid.Path, "spec") {
+		// Whose fields the object lacks.
+		return &clusterparts.FieldError{Path: "spec", Reason: "gives no valid set: " + err.Error()}
 	}
 	return err
 }

@@ -29,7 +29,10 @@ func startKubernetes(t *testing.T) *shell {
 	s.runScript("kubernetes")
 	cfg, err := clientcmd.BuildConfigFromFlags("", s.home+"/kubeconfig")
 	must(t, err)
-	pods := dynamic.NewForConfigOrDie(cfg).Resource(schema.GroupVersionResource{Version: "v1", Resource: "pods"}).Namespace("default")
+	pods := dynamic.NewForConfigOrDie(cfg).Resource(schema.GroupVersionResource{
+		Version:  "v1",
+		Resource: "pods",
+	}).Namespace("default")
 	const running = `{"status": {"phase": "Running", "podIP": "10.1.0.1", "conditions": [{"type": "Ready", "status": "True"}]}}`
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
@@ -37,7 +40,8 @@ func startKubernetes(t *testing.T) *shell {
 		for retry.Sleep(t.Context(), 300*time.Millisecond) {
 			list, err := pods.List(t.Context(), metav1.ListOptions{FieldSelector: "status.phase=Pending"})
 			for i := 0; err == nil && i < len(list.Items); i++ {
-				_, err = pods.Patch(t.Context(), list.Items[i].GetName(), types.MergePatchType, []byte(running), metav1.PatchOptions{FieldManager: "kubelet"}, "status")
+				_, err = pods.Patch(t.Context(), list.Items[i].GetName(), types.MergePatchType, []byte(running),
+					metav1.PatchOptions{FieldManager: "kubelet"}, "status")
 			}
 		}
 	})
@@ -60,7 +64,8 @@ func readFields(s *shell) map[string]string {
 		}
 		addFields(values, o.GetKind()+"/"+name, o.Object)
 	}
-	for _, table := range regexp.MustCompile(`(?m)^(NAME .*)\n(\w+)`).FindAllStringSubmatch(s.check(get+"-o wide"), -1) {
+	for _, table := range regexp.MustCompile(`(?m)^(NAME .*)\n(\w+)`).FindAllStringSubmatch(s.check(get+"-o wide"),
+		-1) {
 		values["columns/"+table[2]] = strings.Join(strings.Fields(table[1]), " ")
 	}
 	return values
@@ -97,7 +102,8 @@ func TestAsKubernetes(t *testing.T) {
 
 	listed, err := os.ReadFile("testdata/differences")
 	must(t, err)
-	mayDiffer := regexp.MustCompile(strings.Join(regexp.MustCompile(`(?m)^[^#\n].*`).FindAllString(string(listed), -1), "|"))
+	mayDiffer := regexp.MustCompile(strings.Join(regexp.MustCompile(`(?m)^[^#\n].*`).FindAllString(string(listed), -1),
+		"|"))
 	all, same := labels.Merge(ours, theirs), 0
 	for _, path := range slices.Sorted(maps.Keys(all)) {
 		if ours[path] == theirs[path] {

@@ -17,7 +17,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
-var tools = flag.String("tools", "", "directories, as in PATH, with kubectl, helm, k9s, tmux, etcd, kube-apiserver and kube-controller-manager")
+var tools = flag.String("tools", "",
+	"directories, as in PATH, with kubectl, helm, k9s, tmux, etcd, kube-apiserver and kube-controller-manager")
 
 var patience = flag.Duration("patience", 5*time.Minute, "for each command")
 
@@ -61,7 +62,17 @@ func newShell(t *testing.T) *shell {
 	}
 	home := t.TempDir()
 	must(t, os.CopyFS(home, os.DirFS("testdata")))
-	return &shell{t, home, []string{"HOME=" + home, "TMPDIR=" + home, "KUBECONFIG=" + home + "/kubeconfig", "LANG=C.UTF-8", "PATH=" + *tools + ":" + os.Getenv("PATH")}}
+	return &shell{
+		t,
+		home,
+		[]string{
+			"HOME=" + home,
+			"TMPDIR=" + home,
+			"KUBECONFIG=" + home + "/kubeconfig",
+			"LANG=C.UTF-8",
+			"PATH=" + *tools + ":" + os.Getenv("PATH"),
+		},
+	}
 }
 
 func (s *shell) writeFile(name string, data []byte) {
@@ -91,12 +102,15 @@ func (s *shell) check(line string, patterns ...string) string {
 		out, err := s.command(ctx, line[2:]).CombinedOutput()
 		cancel()
 		words := strings.Join(strings.Fields(string(out)), " ")
-		missed := slices.DeleteFunc(slices.Clone(patterns), func(p string) bool { return regexp.MustCompile(p).MatchString(words) })
+		missed := slices.DeleteFunc(slices.Clone(patterns), func(p string) bool {
+			return regexp.MustCompile(p).MatchString(words)
+		})
 		if (err != nil) == (line[0] == '!') && len(missed) == 0 {
 			s.t.Logf("ok %s", line)
 			return string(out)
 		} else if line[0] != '~' || time.Since(began) > *patience {
-			state, _ := s.command(s.t.Context(), "test -e kubeconfig; kubectl get all,pvc,events --request-timeout=30s").Output()
+			state, _ := s.command(s.t.Context(),
+				"test -e kubeconfig; kubectl get all,pvc,events --request-timeout=30s").Output()
 			s.t.Fatalf("%s\nerror %v; no match for %q in:\n%s\nthe cluster has:\n%s", line, err, missed, out, state)
 		}
 	}

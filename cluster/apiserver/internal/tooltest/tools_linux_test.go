@@ -21,27 +21,42 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-var charts = flag.String("charts", "", "a directory of Helm charts, each with its dependencies; see testdata/charts.txt")
+var charts = flag.String("charts", "",
+	"a directory of Helm charts, each with its dependencies; see testdata/charts.txt")
 
 // startCluster has three nodes. Pods with an image pretend, and the others are processes.
 func startCluster(t *testing.T) (*shell, *cluster.Node) {
 	s := newShell(t)
-	balancer := loadbalancer.Config{Pool: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, Announce: func(context.Context, []netip.Addr) error { return nil }}
-	images := cluster.Addon{Name: "images", RunImage: pretend, Open: func(*cluster.Node) (cluster.Attachment, error) { return cluster.Attachment{}, nil }}
+	balancer := loadbalancer.Config{
+		Pool:     []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")},
+		Announce: func(context.Context, []netip.Addr) error { return nil },
+	}
+	images := cluster.Addon{
+		Name:     "images",
+		RunImage: pretend,
+		Open:     func(*cluster.Node) (cluster.Attachment, error) { return cluster.Attachment{}, nil },
+	}
 	nodes, err := cluster.Local(t.Context(), cluster.LocalConfig{Node: cluster.Config{
-		Run:   cluster.Processes{EndWithNode: true}.Run,
-		Probe: func(context.Context, cluster.Running) error { return nil }, Tune: func(p *cluster.Parts) { p.PretendChecks = true },
+		Run:       cluster.Processes{EndWithNode: true}.Run,
+		Probe:     func(context.Context, cluster.Running) error { return nil },
+		Tune:      func(p *cluster.Parts) { p.PretendChecks = true },
 		Resources: scheduler.Resources{"cpu": 64_000, "memory": 256 << 30, "ephemeral-storage": 1 << 40},
-		Addons:    []cluster.Addon{images, podtoken.Addon(), loadbalancer.Addon(balancer)}, Failover: time.Minute,
+		Addons:    []cluster.Addon{images, podtoken.Addon(), loadbalancer.Addon(balancer)},
+		Failover:  time.Minute,
 	}})
 	must(t, err)
 	t.Cleanup(func() { nodes.Close() })
 	node := nodes.Node("n1")
-	server, err := apiserver.Open(apiserver.Config{Node: node, Listen: "127.0.0.1:0", Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	server, err := apiserver.Open(apiserver.Config{
+		Node:   node,
+		Listen: "127.0.0.1:0",
+		Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
+	})
 	must(t, err)
 	t.Cleanup(func() { server.Close() })
 	must(t, server.WaitReady(t.Context()))
-	kubeconfig, err := server.Kubeconfig(t.Context(), apiserver.User{Name: "admin", Groups: []string{"system:masters"}}, 24*time.Hour)
+	kubeconfig, err := server.Kubeconfig(t.Context(), apiserver.User{Name: "admin", Groups: []string{"system:masters"}},
+		24*time.Hour)
 	must(t, err)
 	s.writeFile("kubeconfig", kubeconfig)
 	return s, node
@@ -51,7 +66,9 @@ func pretend(ctx context.Context, r cluster.Running) error {
 	return runner.RunContainers(ctx, r, func(ctx context.Context, c cluster.Running) error {
 		c.Agent.Started(nil)
 		fmt.Fprintln(c.Log, "pretending to run", c.Image)
-		isInit := slices.ContainsFunc(r.Init, func(step workload.Container) bool { return step.Name == c.Container && !step.Sidecar })
+		isInit := slices.ContainsFunc(r.Init, func(step workload.Container) bool {
+			return step.Name == c.Container && !step.Sidecar
+		})
 		if !isInit && (cmp.Or(r.Restart, workload.Always) == workload.Always || r.Labels["run"] == "forever") {
 			<-ctx.Done()
 		}
@@ -77,7 +94,8 @@ func TestSetFromGo(t *testing.T) {
 	expectRow := func(variable string) {
 		t.Helper()
 		row, err := node.Sets.Get(t.Context(), key)
-		if got := row.Value; err != nil || got.Replicas != 3 || string(got.Pod.Data) != data || got.Pod.Env["A"] != variable {
+		got := row.Value
+		if err != nil || got.Replicas != 3 || string(got.Pod.Data) != data || got.Pod.Env["A"] != variable {
 			t.Errorf("the row is %+v, %v", got, err)
 		}
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// Admission shows the requests of clients to the webhooks, and to a function. The server's own writes pass by, or a webhook that is down
-// would keep it from starting.
+// Admission shows the requests of clients to the webhooks, and to a function. The server's own writes pass by, or a
+// webhook that is down would keep it from starting.
 type Admission struct {
 	Registry *registry.Registry
 	Client   *Client
@@ -68,7 +68,15 @@ func forChanges(admit func(context.Context, *Request) error) func(context.Contex
 		if sub := c.Type.Subresources[c.Subresource]; c.User.Name == "" || sub != nil && sub.Posted != nil {
 			return nil // the server's own, or admitted when it was posted
 		}
-		r := &Request{Options: c.Options, Operation: admissionv1.Update, Type: c.Type, Name: c.Name, Old: c.Old, New: c.New, change: c}
+		r := &Request{
+			Options:   c.Options,
+			Operation: admissionv1.Update,
+			Type:      c.Type,
+			Name:      c.Name,
+			Old:       c.Old,
+			New:       c.New,
+			change:    c,
+		}
 		if c.Delete != nil {
 			r.Operation, r.New = admissionv1.Delete, nil
 		} else if c.Old == nil {
@@ -81,8 +89,17 @@ func forChanges(admit func(context.Context, *Request) error) func(context.Contex
 // guardAnswer is for evictions, bindings and tokens.
 func (a *Admission) guardAnswer(t, posted *kube.Type) {
 	answer := posted.Answer
-	posted.Answer = func(ctx context.Context, q *kube.Request, o *kube.Object, opts kube.Options) (*kube.Object, error) {
-		r := &Request{Options: opts, Operation: admissionv1.Create, Type: t, Name: kube.Name{Namespace: q.Namespace, Name: q.Name}, New: o, posted: posted}
+	posted.Answer = func(
+		ctx context.Context, q *kube.Request, o *kube.Object, opts kube.Options,
+	) (*kube.Object, error) {
+		r := &Request{
+			Options:   opts,
+			Operation: admissionv1.Create,
+			Type:      t,
+			Name:      kube.Name{Namespace: q.Namespace, Name: q.Name},
+			New:       o,
+			posted:    posted,
+		}
 		if err := a.admitRequest(ctx, r); err != nil {
 			return nil, err
 		}

@@ -115,7 +115,11 @@ func (c *Client) findTransport(key transportKey) (*http.Transport, error) {
 		replaced, c.transports = c.transports, map[transportKey]*http.Transport{}
 	}
 	c.transports[key] = &http.Transport{
-		TLSClientConfig: config, TLSHandshakeTimeout: MaxTimeout, IdleConnTimeout: MaxTimeout, MaxIdleConnsPerHost: 32, MaxResponseHeaderBytes: 64 << 10,
+		TLSClientConfig:        config,
+		TLSHandshakeTimeout:    MaxTimeout,
+		IdleConnTimeout:        MaxTimeout,
+		MaxIdleConnsPerHost:    32,
+		MaxResponseHeaderBytes: 64 << 10,
 		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
 			ctx, cancel := context.WithTimeout(ctx, MaxTimeout) // a dial outlives its request
 			defer cancel()
@@ -151,7 +155,9 @@ func ValidateEndpoint(e Endpoint, path *field.Path) field.ErrorList {
 	case (e.URL == nil) == (s == nil):
 		fault = field.Required(path, "must have either url or service")
 	case s == nil:
-		if u, err := url.Parse(*e.URL); err != nil || u.Scheme != "https" || u.Hostname() == "" || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
+		u, err := url.Parse(*e.URL)
+		if err != nil || u.Scheme != "https" || u.Hostname() == "" || u.User != nil || u.RawQuery != "" ||
+			u.Fragment != "" {
 			fault = field.Invalid(path.Child("url"), *e.URL, "must be https://host[:port][/path]")
 		}
 	case len(apivalidation.NameIsDNSLabel(s.Name, false)) > 0:

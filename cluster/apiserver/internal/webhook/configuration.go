@@ -36,7 +36,8 @@ func (a *Admission) completeType(t *kube.Type) {
 				errs = append(errs, field.Duplicate(path.Child("name"), h.Name))
 			}
 			names[h.Name] = true
-			errs = append(append(errs, validateHook(&h, path)...), a.validateConditions(h.MatchConditions, path.Child("matchConditions"))...)
+			errs = append(append(errs, validateHook(&h, path)...),
+				a.validateConditions(h.MatchConditions, path.Child("matchConditions"))...)
 			a.warnOfLimits(&h, c.Warnings)
 		}
 		return errs
@@ -48,19 +49,25 @@ func validateHook(h *registration.MutatingWebhook, path *field.Path) field.Error
 		ValidateEndpoint(h.ClientConfig, path.Child("clientConfig")),
 		requireOneOf(path.Child("failurePolicy"), h.FailurePolicy, "Fail", "Ignore"),
 		requireOneOf(path.Child("matchPolicy"), h.MatchPolicy, "Equivalent", "Exact"),
-		requireOneOf(path.Child("sideEffects"), h.SideEffects, "None", "NoneOnDryRun"), // so each may be asked in a dry run
-		requireOneOf(path.Child("reinvocationPolicy"), cmp.Or(h.ReinvocationPolicy, new(registration.NeverReinvocationPolicy)), "IfNeeded", "Never"),
-		metavalidation.ValidateLabelSelector(h.NamespaceSelector, metavalidation.LabelSelectorValidationOptions{}, path.Child("namespaceSelector")),
-		metavalidation.ValidateLabelSelector(h.ObjectSelector, metavalidation.LabelSelectorValidationOptions{}, path.Child("objectSelector")),
+		// So each may be asked in a dry run.
+		requireOneOf(path.Child("sideEffects"), h.SideEffects, "None", "NoneOnDryRun"),
+		requireOneOf(path.Child("reinvocationPolicy"),
+			cmp.Or(h.ReinvocationPolicy, new(registration.NeverReinvocationPolicy)), "IfNeeded", "Never"),
+		metavalidation.ValidateLabelSelector(h.NamespaceSelector, metavalidation.LabelSelectorValidationOptions{},
+			path.Child("namespaceSelector")),
+		metavalidation.ValidateLabelSelector(h.ObjectSelector, metavalidation.LabelSelectorValidationOptions{},
+			path.Child("objectSelector")),
 	)
 	if len(apivalidation.NameIsDNSSubdomain(h.Name, false)) > 0 || strings.Count(h.Name, ".") < 2 {
 		errs = append(errs, field.Invalid(path.Child("name"), h.Name, "must be a domain name of at least three labels"))
 	}
 	if seconds := *h.TimeoutSeconds; seconds < 1 || float64(seconds) > MaxTimeout.Seconds() {
-		errs = append(errs, field.Invalid(path.Child("timeoutSeconds"), seconds, fmt.Sprint("must be from 1 to ", MaxTimeout.Seconds())))
+		errs = append(errs, field.Invalid(path.Child("timeoutSeconds"), seconds,
+			fmt.Sprint("must be from 1 to ", MaxTimeout.Seconds())))
 	}
 	if ReviewVersion(h.AdmissionReviewVersions) == "" {
-		errs = append(errs, field.Invalid(path.Child("admissionReviewVersions"), h.AdmissionReviewVersions, "must have v1 or v1beta1"))
+		errs = append(errs, field.Invalid(path.Child("admissionReviewVersions"), h.AdmissionReviewVersions,
+			"must have v1 or v1beta1"))
 	}
 	for i, rule := range h.Rules {
 		path := path.Child("rules").Index(i)
@@ -69,7 +76,8 @@ func validateHook(h *registration.MutatingWebhook, path *field.Path) field.Error
 		}
 		errs = append(errs, requireOneOf(path.Child("scope"), rule.Scope, "*", "Cluster", "Namespaced")...)
 		for j, operation := range rule.Operations {
-			errs = append(errs, requireOneOf(path.Child("operations").Index(j), &operation, "*", "CONNECT", "CREATE", "DELETE", "UPDATE")...)
+			errs = append(errs, requireOneOf(path.Child("operations").Index(j), &operation, "*", "CONNECT", "CREATE",
+				"DELETE", "UPDATE")...)
 		}
 	}
 	return errs
@@ -145,7 +153,9 @@ func (a *Admission) compileHook(spec registration.MutatingWebhook) (*hook, error
 		expressions = append(expressions, c.Expression)
 	}
 	if expressions != nil && a.Rules != nil {
-		h.conditions = sync.OnceValues(func() (rules.Conditions, error) { return a.Rules.CompileConditions(expressions...) })
+		h.conditions = sync.OnceValues(func() (rules.Conditions, error) {
+			return a.Rules.CompileConditions(expressions...)
+		})
 	}
 	return h, cmp.Or(err1, err2)
 }

@@ -43,9 +43,11 @@ func (a *Admission) matchVersion(ctx context.Context, h *hook, r *Request) (*kub
 
 func (h *hook) hasRule(r *Request, t *kube.Type) bool {
 	return slices.ContainsFunc(h.Rules, func(rule admissionregistrationv1.RuleWithOperations) bool {
-		return listHas(rule.Operations, string(r.Operation)) && listHas(rule.APIGroups, t.Group) && listHas(rule.APIVersions, t.Version) &&
+		return listHas(rule.Operations, string(r.Operation)) && listHas(rule.APIGroups, t.Group) &&
+			listHas(rule.APIVersions, t.Version) &&
 			namesResource(rule.Resources, t.Plural, r.Subresource) &&
-			(*rule.Scope == admissionregistrationv1.AllScopes || t.Namespaced == (*rule.Scope == admissionregistrationv1.NamespacedScope))
+			(*rule.Scope == admissionregistrationv1.AllScopes ||
+				t.Namespaced == (*rule.Scope == admissionregistrationv1.NamespacedScope))
 	})
 }
 
@@ -94,5 +96,9 @@ func (h *hook) meetsConditions(ctx context.Context, review *admissionv1.Admissio
 	if err := cmp.Or(err1, err2); err != nil {
 		return false, err
 	}
-	return conditions(ctx, map[string]any{"object": o.Object["object"], "oldObject": o.Object["oldObject"], "request": kube.Without(o, "object", "oldObject")})
+	return conditions(ctx, map[string]any{
+		"object":    o.Object["object"],
+		"oldObject": o.Object["oldObject"],
+		"request":   kube.Without(o, "object", "oldObject"),
+	})
 }

@@ -71,14 +71,16 @@ func (a *Admission) askHook(ctx context.Context, h *hook, r *Request, isMutating
 	}
 	if err != nil {
 		reason, _, _ := strings.Cut(err.Error(), "\n")
-		return skipped, apierrors.NewInternalError(fmt.Errorf("the patch of webhook %q does not apply: %.1000s", h.Name, reason))
+		return skipped, apierrors.NewInternalError(fmt.Errorf("the patch of webhook %q does not apply: %.1000s",
+			h.Name, reason))
 	}
 	return patched, nil
 }
 
 func (a *Admission) applyFailurePolicy(ctx context.Context, h *hook, r *Request, err error) error {
 	if *h.FailurePolicy != admissionregistrationv1.Ignore || ctx.Err() != nil {
-		return apierrors.NewInternalError(fmt.Errorf("failed calling webhook %q: %w", h.Name, err)) // installers retry on these words
+		// Installers retry on these words.
+		return apierrors.NewInternalError(fmt.Errorf("failed calling webhook %q: %w", h.Name, err))
 	}
 	r.Warnings.Addf("webhook %q has failed, and is ignored", h.Name)
 	a.Logger.Warn("a webhook has failed, and is ignored", "webhook", h.Name, "error", err)
@@ -90,23 +92,31 @@ func denialOf(h *hook, status metav1.Status) error {
 		status.Code = http.StatusBadRequest
 	}
 	status.Status = metav1.StatusFailure
-	status.Message = fmt.Sprintf("admission webhook %q denied the request: %.16000s", h.Name, cmp.Or(status.Message, string(status.Reason), "it gives no reason"))
+	status.Message = fmt.Sprintf("admission webhook %q denied the request: %.16000s",
+		h.Name, cmp.Or(status.Message, string(status.Reason), "it gives no reason"))
 	return &apierrors.StatusError{ErrStatus: status}
 }
 
-func (a *Admission) postReview(ctx context.Context, h *hook, request *admissionv1.AdmissionRequest, isMutating bool) (*admissionv1.AdmissionResponse, error) {
+func (a *Admission) postReview(
+	ctx context.Context, h *hook, request *admissionv1.AdmissionRequest, isMutating bool,
+) (*admissionv1.AdmissionResponse, error) {
 	version := ReviewVersion(h.AdmissionReviewVersions)
-	sent := admissionv1.AdmissionReview{TypeMeta: metav1.TypeMeta{Kind: "AdmissionReview", APIVersion: admissionv1.GroupName + "/" + version}, Request: request}
+	sent := admissionv1.AdmissionReview{
+		TypeMeta: metav1.TypeMeta{Kind: "AdmissionReview", APIVersion: admissionv1.GroupName + "/" + version},
+		Request:  request,
+	}
 	var got admissionv1.AdmissionReview
 	err := a.Client.Post(ctx, h.ClientConfig, time.Duration(*h.TimeoutSeconds)*time.Second, sent, &got)
 	switch answer, isStrict := got.Response, version == "v1"; {
 	case err != nil:
 		return nil, err
 	case answer == nil, isStrict && (got.TypeMeta != sent.TypeMeta || answer.UID != request.UID):
-		return nil, fmt.Errorf("the answer must be an AdmissionReview of %s, with the request's uid in its response", sent.APIVersion)
+		return nil, fmt.Errorf("the answer must be an AdmissionReview of %s, with the request's uid in its response",
+			sent.APIVersion)
 	case len(answer.Patch) > 0 && !isMutating:
 		return nil, errors.New("a validating webhook must return no patch")
-	case len(answer.Patch) > 0 && isStrict && (answer.PatchType == nil || *answer.PatchType != admissionv1.PatchTypeJSONPatch):
+	case len(answer.Patch) > 0 && isStrict &&
+		(answer.PatchType == nil || *answer.PatchType != admissionv1.PatchTypeJSONPatch):
 		return nil, errors.New("the patchType must be JSONPatch")
 	}
 	return got.Response, nil
@@ -124,7 +134,10 @@ func applyPatch(data, patch []byte) (o *kube.Object, err error) {
 		case data == nil:
 			return errors.New("a DELETE cannot be changed")
 		}
-		data, err = operations.ApplyWithOptions(data, &jsonpatch.ApplyOptions{SupportNegativeIndices: true, AccumulatedCopySizeLimit: maxCopiedBytes})
+		data, err = operations.ApplyWithOptions(data, &jsonpatch.ApplyOptions{
+			SupportNegativeIndices:   true,
+			AccumulatedCopySizeLimit: maxCopiedBytes,
+		})
 		if err == nil {
 			o, err = kube.Decode(data)
 		}
@@ -148,7 +161,12 @@ func (r *Request) newReview(ctx context.Context, t *kube.Type) (*admissionv1.Adm
 		Kind: kind, Resource: resourceOf(t), SubResource: r.Subresource,
 		RequestKind: &kind, RequestResource: new(resourceOf(r.Type)), RequestSubResource: r.Subresource,
 		Object: embedObject(o), OldObject: embedObject(old), Options: embedObject(r.showOptions()),
-		UserInfo: authenticationv1.UserInfo{Username: r.User.Name, UID: r.User.UID, Groups: r.User.Groups, Extra: map[string]authenticationv1.ExtraValue{}},
+		UserInfo: authenticationv1.UserInfo{
+			Username: r.User.Name,
+			UID:      r.User.UID,
+			Groups:   r.User.Groups,
+			Extra:    map[string]authenticationv1.ExtraValue{},
+		},
 	}
 	if kind.Kind == t.Kind {
 		review.RequestKind = new(metav1.GroupVersionKind(r.Type.GroupVersionKind))

@@ -29,10 +29,18 @@ func deploy(n *cluster.Node, r *http.Request, key string) (string, error) {
 	port, badPort := strconv.ParseUint(r.FormValue("port"), 10, 16)
 	replicas, badReplicas := strconv.Atoi(r.FormValue("replicas"))
 	labels := clusterparts.Labels{"app": r.PathValue("name")}
-	pod := workload.Pod{Image: r.FormValue("image"), Labels: labels, Ports: []clusterparts.PodPort{{Name: "http", Port: uint16(port)}}}
+	pod := workload.Pod{
+		Image:  r.FormValue("image"),
+		Labels: labels,
+		Ports:  []clusterparts.PodPort{{Name: "http", Port: uint16(port)}},
+	}
 	_, err := n.Store.Update(r.Context(), func(tx *raftstore.Tx) error {
-		return errors.Join(badPort, badReplicas, n.Sets.PutTx(tx, key, workload.Set{Replicas: replicas, Pod: pod, ProgressDeadline: 2 * time.Minute}),
-			n.Services.PutTx(tx, key, clusterparts.Service{Selector: labels, Ports: []clusterparts.ServicePort{{Port: 80, TargetName: "http"}}}),
+		return errors.Join(badPort, badReplicas,
+			n.Sets.PutTx(tx, key, workload.Set{Replicas: replicas, Pod: pod, ProgressDeadline: 2 * time.Minute}),
+			n.Services.PutTx(tx, key, clusterparts.Service{
+				Selector: labels,
+				Ports:    []clusterparts.ServicePort{{Port: 80, TargetName: "http"}},
+			}),
 			n.Routes.PutTx(tx, key, workload.Route{Hosts: []string{r.FormValue("host")}, Service: labels["app"]}))
 	})
 	if err != nil {
@@ -56,23 +64,40 @@ func createToken(n *cluster.Node, r *http.Request, _ string) (string, error) {
 
 func main() {
 	container.Main()
-	cfg := cluster.Config{Token: os.Getenv("TOKEN"), PodNetwork: cluster.PodNetwork{Mode: cluster.Namespaces, Masquerade: true}, Logger: slog.Default()}
+	cfg := cluster.Config{
+		Token:      os.Getenv("TOKEN"),
+		PodNetwork: cluster.PodNetwork{Mode: cluster.Namespaces, Masquerade: true},
+		Logger:     slog.Default(),
+	}
 	flag.StringVar(&cfg.Name, "name", "n1", "the node's name")
 	flag.StringVar(&cfg.Dir, "dir", "/var/lib/platform", "its directory")
 	flag.StringVar(&cfg.Listen, "listen", "", "its address for other nodes, such as 10.0.0.1:7000")
-	flag.Func("join", "the address of another node; may be repeated", func(s string) error { cfg.Join = append(cfg.Join, s); return nil })
-	api := flag.String("api", "127.0.0.1:5000", "the address of the API and the registry, for the user admin with $PASSWORD")
+	flag.Func("join", "the address of another node; may be repeated", func(s string) error {
+		cfg.Join = append(cfg.Join, s)
+		return nil
+	})
+	api := flag.String("api", "127.0.0.1:5000",
+		"the address of the API and the registry, for the user admin with $PASSWORD")
 	flag.Parse()
 	admin := registry.User{Name: "admin", Password: os.Getenv("PASSWORD")}
 	rt := must(container.Open(container.Config{Dir: cfg.Dir + "/containers", Logger: cfg.Logger}))
 	defer rt.Close()
-	images := must(registry.Open(registry.Config{Dir: cfg.Dir + "/registry", Images: rt.Images(), Users: []registry.User{admin}}))
+	images := must(registry.Open(registry.Config{
+		Dir:    cfg.Dir + "/registry",
+		Images: rt.Images(),
+		Users:  []registry.User{admin},
+	}))
 	cfg.Addons = []cluster.Addon{rt.Addon(), images.Addon(), ingress.Addon(ingress.Config{})}
 	n := must(cluster.Open(cfg))
 	http.Handle("/v2/", images)
-	for pattern, call := range map[string]func(*cluster.Node, *http.Request, string) (string, error){"PUT /apps/{name}": deploy, "DELETE /apps/{name}": remove, "POST /tokens": createToken} {
+	for pattern, call := range map[string]func(*cluster.Node, *http.Request, string) (string, error){
+		"PUT /apps/{name}":    deploy,
+		"DELETE /apps/{name}": remove,
+		"POST /tokens":        createToken,
+	} {
 		http.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
-			if _, password, _ := r.BasicAuth(); subtle.ConstantTimeCompare([]byte(password), []byte(admin.Password)) != 1 {
+			_, password, _ := r.BasicAuth()
+			if subtle.ConstantTimeCompare([]byte(password), []byte(admin.Password)) != 1 {
 				http.Error(w, "wrong password", http.StatusUnauthorized)
 			} else if answer, err := call(n, r, "default/"+r.PathValue("name")); err != nil {
 				http.Error(w, err.Error(), http.StatusUnprocessableEntity)

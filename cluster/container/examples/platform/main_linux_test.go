@@ -103,10 +103,13 @@ func (m *machine) startNode(args ...string) *box.Process {
 
 // push pushes a web server whose page has its version and the name of its pod.
 func (m *machine) push(version string) {
-	script := "busybox mkdir /www; echo " + version + " $HOSTNAME >/www/index.html; trap exit TERM; busybox httpd -f -p 8080 -h /www & wait"
-	archive := imagetest.Archive(m, v1.ImageConfig{Env: []string{"PATH=/"}, Cmd: []string{"busybox", "sh", "-c", script}},
+	script := "busybox mkdir /www; echo " + version +
+		" $HOSTNAME >/www/index.html; trap exit TERM; busybox httpd -f -p 8080 -h /www & wait"
+	archive := imagetest.Archive(m,
+		v1.ImageConfig{Env: []string{"PATH=/"}, Cmd: []string{"busybox", "sh", "-c", script}},
 		fstest.MapFS{"busybox": {Data: must(os.ReadFile(must(exec.LookPath("busybox")))), Mode: 0o755}})
-	m.shell("skopeo --insecure-policy copy -q --dest-tls-verify=false --dest-creds admin:secret docker-archive:" + archive + " docker://127.0.0.1:5000/shop:" + version)
+	m.shell("skopeo --insecure-policy copy -q --dest-tls-verify=false --dest-creds admin:secret docker-archive:" +
+		archive + " docker://127.0.0.1:5000/shop:" + version)
 }
 
 func TestPushDeployUpdateAndRestart(t *testing.T) {
@@ -115,7 +118,8 @@ func TestPushDeployUpdateAndRestart(t *testing.T) {
 	a.startNode("-name", "a")
 	b.token = a.shell(curl + "-f -u admin:secret -X POST 127.0.0.1:5000/tokens")
 	nodeB := b.startNode("-name", "b", "-join", "10.0.0.1:7000")
-	const put = curl + "-u admin:secret -X PUT 127.0.0.1:5000/apps/shop -d host=shop.example.com -d port=8080 -d replicas=2 -d image=registry.cluster.local/shop:"
+	const put = curl +
+		"-u admin:secret -X PUT 127.0.0.1:5000/apps/shop -d host=shop.example.com -d port=8080 -d replicas=2 -d image=registry.cluster.local/shop:"
 	askBothCopies := func(version string) map[string]bool {
 		t.Helper()
 		pages := map[string]bool{}
@@ -150,7 +154,10 @@ func TestPushDeployUpdateAndRestart(t *testing.T) {
 	}
 
 	for wrong, want := range map[[2]string]string{
-		{"admin:secret", "admin:"}: "wrong password", {"=8080", "=http"}: "invalid syntax", {"=2", "=-2"}: "replicas", {"shop.example", "a_b"}: "hosts",
+		{"admin:secret", "admin:"}: "wrong password",
+		{"=8080", "=http"}:         "invalid syntax",
+		{"=2", "=-2"}:              "replicas",
+		{"shop.example", "a_b"}:    "hosts",
 	} {
 		if said := a.shell(strings.Replace(put, wrong[0], wrong[1], 1) + "1"); !strings.Contains(said, want) {
 			t.Errorf("%s is answered with %q", wrong[1], said)

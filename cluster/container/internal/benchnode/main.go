@@ -1,4 +1,5 @@
-// Benchnode is our side of the pods in bench: a node with containers in Namespaces mode. It prints a line when it is ready.
+// Benchnode is our side of the pods in bench: a node with containers in Namespaces mode. It prints a line when it is
+// ready.
 package main
 
 import (
@@ -21,7 +22,11 @@ func main() {
 	rt := must(container.Open(container.Config{Dir: dir + "/containers", Program: os.Args[3]}))
 	must(rt.Images().Import(ctx, must(os.Open(os.Args[4])), image.ImportOptions{}))
 	n := must(cluster.Open(cluster.Config{
-		Name: "box", Dir: dir + "/node", Listen: os.Args[2], PodNetwork: cluster.PodNetwork{Mode: cluster.Namespaces}, Addons: []cluster.Addon{rt.Addon()},
+		Name:       "box",
+		Dir:        dir + "/node",
+		Listen:     os.Args[2],
+		PodNetwork: cluster.PodNetwork{Mode: cluster.Namespaces},
+		Addons:     []cluster.Addon{rt.Addon()},
 	}))
 	must(0, n.WaitReady(ctx))
 	fmt.Println("ready")

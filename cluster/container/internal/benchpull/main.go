@@ -1,4 +1,5 @@
-// Benchpull is our side of the pull in bench. It pulls an image into a new store, and prints the directory of its top layer.
+// Benchpull is our side of the pull in bench. It pulls an image into a new store, and prints the directory of its top
+// layer.
 package main
 
 import (

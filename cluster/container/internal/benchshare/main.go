@@ -1,4 +1,5 @@
-// Benchshare is for bench: five nodes with a registry each pull one image at the same time. It prints their top layers' directories.
+// Benchshare is for bench: five nodes with a registry each pull one image at the same time. It prints their top layers'
+// directories.
 package main
 
 import (
@@ -24,7 +25,12 @@ func main() {
 		dir := fmt.Sprintf("%s/%d", os.Args[1], i)
 		store := must(image.Open(image.Config{Dir: dir + "/images"}))
 		shared := must(registry.Open(registry.Config{Dir: dir + "/registry", Images: store}))
-		n := must(cluster.Open(cluster.Config{Name: fmt.Sprint("n", i), Dir: dir + "/node", Join: join, Addons: []cluster.Addon{shared.Addon()}}))
+		n := must(cluster.Open(cluster.Config{
+			Name:   fmt.Sprint("n", i),
+			Dir:    dir + "/node",
+			Join:   join,
+			Addons: []cluster.Addon{shared.Addon()},
+		}))
 		must(0, n.WaitReady(ctx))
 		stores, join = append(stores, store), []string{n.Addr().String()}
 	}

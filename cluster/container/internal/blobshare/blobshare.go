@@ -1,4 +1,5 @@
-// Package blobshare is what a store of images and a registry know of each other. It is in neither's API, so that it can change.
+// Package blobshare is what a store of images and a registry know of each other. It is in neither's API, so that it can
+// change.
 package blobshare
 
 import (
@@ -19,7 +20,8 @@ type Peers struct {
 	Registry  string
 	Transport http.RoundTripper
 
-	// Find is called before a layer is downloaded. It returns the peers to ask, in order. done is called when the download has ended.
+	// Find is called before a layer is downloaded. It returns the peers to ask, in order. done is called when the
+	// download has ended.
 	Find func(ctx context.Context, b Blob) (peers []string, done func(isStored bool))
 	// Open returns what [Store.CopyBlob] writes on a peer, until ctx ends.
 	Open func(ctx context.Context, peer string, b Blob, offset int64) (io.ReadCloser, error)
@@ -27,16 +29,21 @@ type Peers struct {
 
 // Store is a store of images. Its methods do not ask who may have a blob or an image.
 type Store interface {
-	// SetPeers makes later pulls ask peers for a layer before its registry; nil ends that. Tags, manifests and configurations still come
-	// from the registry, and a peer is asked only once the registry has offered that layer to the caller. If the peers fail, or send other
-	// bytes, the layer comes from the registry. p must not change afterwards.
+	// SetPeers makes later pulls ask peers for a layer before its registry; nil ends that. Tags, manifests and
+	// configurations still come from the registry, and a peer is asked only once the registry has offered that layer to
+	// the caller. If the peers fail, or send other bytes, the layer comes from the registry. p must not change
+	// afterwards.
 	SetPeers(p *Peers)
 	// HasBlob reports whether the store has a layer's blob, or is downloading it from that host.
 	HasBlob(b Blob) bool
-	// CopyBlob writes a layer's blob from an offset on. It follows a download that is under way, so the reader must check the digest.
+	// CopyBlob writes a layer's blob from an offset on. It follows a download that is under way, so the reader must
+	// check the digest.
 	CopyBlob(ctx context.Context, w io.Writer, b Blob, offset int64) error
-	// Export passes the layers and the configuration of an image to put, each once. Then it returns the manifest for the store's platform.
-	Export(ctx context.Context, name string, put func(ctx context.Context, digest string, blob io.Reader) error) (manifest []byte, err error)
+	// Export passes the layers and the configuration of an image to put, each once. Then it returns the manifest for
+	// the store's platform.
+	Export(
+		ctx context.Context, name string, put func(ctx context.Context, digest string, blob io.Reader) error,
+	) (manifest []byte, err error)
 }
 
 // Access is embedded in a type to give it a Store without an exported field or method.

@@ -15,7 +15,8 @@ import (
 
 const root cgroupfs.Dir = cgroupfs.Root
 
-// Path names a cgroup as an OCI runtime does: from the root, and the same in each hierarchy. The empty one is no cgroup.
+// Path names a cgroup as an OCI runtime does: from the root, and the same in each hierarchy. The empty one is no
+// cgroup.
 type Path string
 
 // Unified reports whether the machine has only version 2.
@@ -34,7 +35,8 @@ var hierarchies = sync.OnceValue(func() (names []string) {
 	return names
 })
 
-// PodsUnit returns the cgroup of systemd's NAME-pods.service if this process is in NAME.service, and there is such a unit.
+// PodsUnit returns the cgroup of systemd's NAME-pods.service if this process is in NAME.service, and there is such a
+// unit.
 func PodsUnit() Path {
 	if !Unified() {
 		return ""
@@ -69,7 +71,8 @@ func (p Path) Controllers() []string {
 		}
 		// The runtime enables controllers on the way down, where it may.
 		top := p.in("")
-		for top != root && (!top.Has("cgroup.procs") || unix.Access(string(top.Child("../cgroup.subtree_control")), unix.W_OK) == nil) {
+		for top != root && (!top.Has("cgroup.procs") ||
+			unix.Access(string(top.Child("../cgroup.subtree_control")), unix.W_OK) == nil) {
 			top = top.Child("..")
 		}
 		return !slices.Contains(top.Words("cgroup.controllers"), name)
@@ -86,7 +89,8 @@ func (p Path) Adopt(pid int) (err error) {
 	return err
 }
 
-// Vacate moves the cgroup's own processes into a child, since in version 2 only one without any gives controllers to children.
+// Vacate moves the cgroup's own processes into a child, since in version 2 only one without any gives controllers to
+// children.
 func (p Path) Vacate() error {
 	if !Unified() {
 		return nil
@@ -108,7 +112,8 @@ func (p Path) Usage() (memory int64, cpu time.Duration) {
 		time.Duration(p.in("cpuacct").Sum("cpuacct.usage"))
 }
 
-// Destroy kills the processes of the cgroup and of those within it, and removes them all. It fails until the processes have ended.
+// Destroy kills the processes of the cgroup and of those within it, and removes them all. It fails until the processes
+// have ended.
 func (p Path) Destroy() (err error) {
 	for _, hierarchy := range hierarchies() {
 		err = errors.Join(err, p.in(hierarchy).Destroy())

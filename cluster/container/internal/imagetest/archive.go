@@ -26,7 +26,9 @@ func Archive(t testing.TB, config v1.ImageConfig, layers ...fs.FS) string {
 	for _, layer := range layers {
 		data := pack(t, layer)
 		sum := fmt.Sprintf("%x", sha256.Sum256(data))
-		names, ids, files[sum+".tar"] = append(names, sum+".tar"), append(ids, "sha256:"+sum), &fstest.MapFile{Data: data}
+		names = append(names, sum+".tar")
+		ids = append(ids, "sha256:"+sum)
+		files[sum+".tar"] = &fstest.MapFile{Data: data}
 	}
 	for name, value := range map[string]any{
 		"manifest.json": []any{map[string]any{"Config": "config.json", "Layers": names}},

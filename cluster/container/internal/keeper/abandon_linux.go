@@ -17,15 +17,17 @@ func (s *server) keepCheckingSocket() {
 	}
 }
 
-// checkSocket does not return if the keeper's socket is no longer at its path, since no program could call this keeper again.
+// checkSocket does not return if the keeper's socket is no longer at its path, since no program could call this keeper
+// again.
 func (s *server) checkSocket() {
 	if isGone(s.dir.socket(), s.socket) {
 		s.ending.Do(s.abandon)
 	}
 }
 
-// abandon leaves the runs to the next keeper, but kills those that it could not find because their directory was moved or deleted.
-// Otherwise they would keep their ports and write to their volumes for ever, beside the containers that replace them.
+// abandon leaves the runs to the next keeper, but kills those that it could not find because their directory was moved
+// or deleted. Otherwise they would keep their ports and write to their volumes for ever, beside the containers that
+// replace them.
 func (s *server) abandon() {
 	var lost []*run
 	s.mu.Lock()

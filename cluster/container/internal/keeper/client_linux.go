@@ -26,8 +26,8 @@ var ErrGone = errors.New("the keeper has ended")
 // answerPatience is how long a keeper may take for what costs it nothing.
 const answerPatience = 30 * time.Second
 
-// Client calls the keeper of a directory, and starts one when none runs. There must be one for a directory at a time. It is safe for
-// concurrent use.
+// Client calls the keeper of a directory, and starts one when none runs. There must be one for a directory at a time.
+// It is safe for concurrent use.
 type Client struct {
 	dir    Dir
 	handle *os.File // of dir
@@ -164,7 +164,8 @@ func (c *Client) startKeeper() (pid int, err error) {
 		Path: "/proc/self/exe", Args: []string{processName, string(c.dir)}, Dir: "/", ExtraFiles: []*os.File{socket},
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
 	}
-	if log, err := os.OpenFile(c.logPath(), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600); err == nil { // it can do without
+	if log, err := os.OpenFile(c.logPath(), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600); err == nil {
+		// It can do without.
 		defer log.Close()
 		cmd.Stderr = log
 	}
@@ -190,7 +191,8 @@ func (c *Client) Close() {
 	c.cgroup.RemoveIfEmpty()
 }
 
-// Call is a connection that follows a process. Its methods that send have no result: if the keeper has died, Events says so.
+// Call is a connection that follows a process. Its methods that send have no result: if the keeper has died, Events
+// says so.
 type Call struct {
 	// Events is closed after the last, and without one if the keeper has died.
 	Events <-chan Event
@@ -260,7 +262,9 @@ func (c *Call) awaitInput(ctx context.Context) error {
 
 // Start starts the run whose directory has a SpecFile and a Plan. The files may be nil, and stay the caller's.
 // admit, unless nil, learns which keeper is about to start it, and may refuse.
-func (c *Client) Start(ctx context.Context, ref Ref, deadline Deadline, log Log, netNS *os.File, admit func(keeperID string) error) (*Call, error) {
+func (c *Client) Start(
+	ctx context.Context, ref Ref, deadline Deadline, log Log, netNS *os.File, admit func(keeperID string) error,
+) (*Call, error) {
 	mountNS, err := os.Open("/proc/thread-self/ns/mnt")
 	if err != nil {
 		return nil, err
@@ -277,22 +281,49 @@ func (c *Client) Start(ctx context.Context, ref Ref, deadline Deadline, log Log,
 		}
 	}
 	handed := files{fileLog: log.File, fileNetNS: netNS, fileMountNS: mountNS}
-	return beginCall(ctx, conn, message{Op: opStart, Ref: ref, Deadline: deadline, Rotation: log.Rotation, files: handed})
+	return beginCall(ctx, conn, message{
+		Op:       opStart,
+		Ref:      ref,
+		Deadline: deadline,
+		Rotation: log.Rotation,
+		files:    handed,
+	})
 }
 
 // Watch follows a run that may have been started. Its output goes to log from now on, unless that is zero.
 func (c *Client) Watch(ctx context.Context, ref Ref, deadline Deadline, log Log) (*Call, error) {
-	return c.call(ctx, message{Op: opWatch, Ref: ref, Deadline: deadline, Rotation: log.Rotation, files: files{fileLog: log.File}})
+	return c.call(ctx, message{
+		Op:       opWatch,
+		Ref:      ref,
+		Deadline: deadline,
+		Rotation: log.Rotation,
+		files:    files{fileLog: log.File},
+	})
 }
 
-// Exec starts the process that a file in the run's directory describes. The files may be nil. With tty, Input has its output too.
-func (c *Client) Exec(ctx context.Context, ref Ref, process string, tty bool, stdin, stdout, stderr *os.File) (*Call, error) {
-	return c.call(ctx, message{Op: opExec, Ref: ref, Process: process, TTY: tty, files: files{fileStdin: stdin, fileStdout: stdout, fileStderr: stderr}})
+// Exec starts the process that a file in the run's directory describes. The files may be nil. With tty, Input has its
+// output too.
+func (c *Client) Exec(
+	ctx context.Context, ref Ref, process string, tty bool, stdin, stdout, stderr *os.File,
+) (*Call, error) {
+	return c.call(ctx, message{
+		Op:      opExec,
+		Ref:     ref,
+		Process: process,
+		TTY:     tty,
+		files:   files{fileStdin: stdin, fileStdout: stdout, fileStderr: stderr},
+	})
 }
 
-// Attach has the run's output copied to pipes, which may be nil. With Plan.StdinOnce, only the first who writes gets the Input.
+// Attach has the run's output copied to pipes, which may be nil. With Plan.StdinOnce, only the first who writes gets
+// the Input.
 func (c *Client) Attach(ctx context.Context, ref Ref, writes bool, stdout, stderr *os.File) (*Call, error) {
-	return c.call(ctx, message{Op: opAttach, Ref: ref, Writes: writes, files: files{fileStdout: stdout, fileStderr: stderr}})
+	return c.call(ctx, message{
+		Op:     opAttach,
+		Ref:    ref,
+		Writes: writes,
+		files:  files{fileStdout: stdout, fileStderr: stderr},
+	})
 }
 
 // Remove kills a run, and removes all of it.

@@ -12,14 +12,16 @@ import (
 	"github.com/clusterparts/clusterparts/internal/bootid"
 )
 
-// Version is that of the protocol and of the files. Within one, fields are only added, and only such as a keeper may ignore.
+// Version is that of the protocol and of the files. Within one, fields are only added, and only such as a keeper may
+// ignore.
 const Version = 1
 
 // The names in the directory of a run.
 const (
-	SpecFile  = "config.json"
-	RootDir   = "rootfs"
-	MountsDir = "mounts" // only the runtime sees what is in it: the namespaces "net", "ipc" and "uts", and each Source by its index
+	SpecFile = "config.json"
+	RootDir  = "rootfs"
+	// Only the runtime sees what is in it: the namespaces "net", "ipc" and "uts", and each Source by its index.
+	MountsDir = "mounts"
 
 	upperDir    = "upper"
 	workDir     = "work"
@@ -65,15 +67,17 @@ type Plan struct {
 	Hostname   string      `json:"hostname,omitempty"` // of the pod; default: the machine's
 	Cgroup     cgroup.Path `json:"cgroup,omitempty"`
 	SharesPIDs bool        `json:"sharesPIDs,omitempty"` // so its other processes do not end with the first
-	PIDsOf     string      `json:"pidsOf,omitempty"`     // another run of the pod, whose PID namespace is "pid" in MountsDir
-	Stdin      bool        `json:"stdin,omitempty"`
-	StdinOnce  bool        `json:"stdinOnce,omitempty"`
-	TTY        bool        `json:"tty,omitempty"`
-	StopSignal string      `json:"stopSignal,omitempty"`
-	Tethered   bool        `json:"tethered,omitempty"` // it is killed at its deadline, and when its Watch ends
+	// Another run of the pod, whose PID namespace is "pid" in MountsDir.
+	PIDsOf     string `json:"pidsOf,omitempty"`
+	Stdin      bool   `json:"stdin,omitempty"`
+	StdinOnce  bool   `json:"stdinOnce,omitempty"`
+	TTY        bool   `json:"tty,omitempty"`
+	StopSignal string `json:"stopSignal,omitempty"`
+	Tethered   bool   `json:"tethered,omitempty"` // it is killed at its deadline, and when its Watch ends
 }
 
-// Source is what a container mounts: a path of the machine, a tmpfs that lasts as long as the pod, or with neither a SubPath of its own root.
+// Source is what a container mounts: a path of the machine, a tmpfs that lasts as long as the pod, or with neither a
+// SubPath of its own root.
 type Source struct {
 	Name    string `json:"name"` // for errors; a tmpfs is made once for each name
 	Path    string `json:"path,omitempty"`

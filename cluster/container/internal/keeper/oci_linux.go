@@ -46,7 +46,8 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 	for _, name := range []string{fileStdin, fileStdout, fileStderr} {
 		attributes.Files = append(attributes.Files, uintptr(descriptor(cmp.Or(stdio[name], r.server.null))))
 	}
-	argv := slices.Concat([]string{r.plan.Runtime, "--root", r.stateDir(), "--log", log, "--log-format", "json"}, r.plan.Flags, args)
+	argv := slices.Concat([]string{r.plan.Runtime, "--root", r.stateDir(), "--log", log, "--log-format", "json"},
+		r.plan.Flags, args)
 	p, err := r.server.reaper.track(func() (int, error) { return syscall.ForkExec(r.plan.Runtime, argv, attributes) })
 	if err != nil {
 		return runtimeError(fmt.Sprintf("%s: %v", r.plan.Runtime, err))
@@ -59,7 +60,8 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 	if ctx.Err() != nil {
 		return fmt.Errorf("%s %s: %w", filepath.Base(r.plan.Runtime), args[0], context.Cause(ctx))
 	}
-	return runtimeError(filepath.Base(r.plan.Runtime) + ": " + cmp.Or(lastError(log), fmt.Sprint(args[0], " ended with status ", p.exit.Code)))
+	return runtimeError(filepath.Base(r.plan.Runtime) + ": " +
+		cmp.Or(lastError(log), fmt.Sprint(args[0], " ended with status ", p.exit.Code)))
 }
 
 func lastError(log string) (text string) {
@@ -74,7 +76,9 @@ func lastError(log string) (text string) {
 }
 
 // spawn runs the runtime's create or exec, which leave a process behind. With tty it also returns that one's terminal.
-func (r *run) spawn(ctx context.Context, stdio files, tty bool, args ...string) (p *process, terminal *os.File, err error) {
+func (r *run) spawn(
+	ctx context.Context, stdio files, tty bool, args ...string,
+) (p *process, terminal *os.File, err error) {
 	name := "spawn-" + rand.Text()[:8]
 	pidFile := r.path(name + ".pid")
 	defer os.Remove(pidFile) //nolint:errcheck // it goes with the run's directory

@@ -14,8 +14,8 @@ import (
 
 var buffers = sync.Pool{New: func() any { return new([32 << 10]byte) }}
 
-// Copy copies from a pipe or a terminal until its end or its read deadline. It then adds what is waiting there, so that a slow writer
-// loses nothing. It goes on reading if dst fails, and holds no buffer while it waits.
+// Copy copies from a pipe or a terminal until its end or its read deadline. It then adds what is waiting there, so that
+// a slow writer loses nothing. It goes on reading if dst fails, and holds no buffer while it waits.
 func Copy(dst io.Writer, src *os.File) {
 	raw, err := src.SyscallConn()
 	if err != nil {
@@ -96,7 +96,8 @@ func (w streamWriter) Write(p []byte) (int, error) {
 
 // appendToLog lets the file outgrow its size by about an eighth.
 func (s *streams) appendToLog(p []byte) {
-	if r := s.log.Rotation; r.FileSize > 0 && (s.unchecked > r.FileSize/8 || time.Since(s.checked) >= podlog.MarkInterval) {
+	r := s.log.Rotation
+	if r.FileSize > 0 && (s.unchecked > r.FileSize/8 || time.Since(s.checked) >= podlog.MarkInterval) {
 		// The node's lock is soon free again. Any other failure, as on a full disk, may have cost the copy of a file.
 		if !errors.Is(r.Try(), unix.EWOULDBLOCK) {
 			s.checked, s.unchecked = time.Now(), 0
@@ -122,7 +123,8 @@ func (s *streams) setInput(name string, f *os.File) {
 	s.input = files{name: f}
 }
 
-// attach copies the output to pipes, which do not block, until detach. It calls offer with the input, which is open meanwhile.
+// attach copies the output to pipes, which do not block, until detach. It calls offer with the input, which is open
+// meanwhile.
 func (s *streams) attach(pipes files, offer func(input files)) (detach func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -16,8 +16,9 @@ import (
 
 // Each call is a connection, whose first message says what it is for.
 const (
-	opHello   = "hello"   // it lasts while the node's program runs, and keeps an idle keeper from ending
-	opStart   = "start"   // answered with the PID and later the Exit; the client may send stop, kill and renew meanwhile
+	opHello = "hello" // it lasts while the node's program runs, and keeps an idle keeper from ending
+	// Answered with the PID and later the Exit; the client may send stop, kill and renew meanwhile.
+	opStart   = "start"
 	opWatch   = "watch"   // the same for a run that was started before
 	opExec    = "exec"    // the same for a command in a run; it is killed when the connection ends
 	opAttach  = "attach"  // answered once; the files get the run's output until the connection ends
@@ -39,7 +40,8 @@ type Event struct {
 	PID     int   `json:"pid,omitempty"`     // the process runs
 	Adopted bool  `json:"adopted,omitempty"` // with PID: an earlier keeper has started it
 	Exit    *Exit `json:"exit,omitempty"`    // nothing of it runs any more, and the log has its output
-	// Error ends the call. NotStarted says that the container's program has not run, and ByRuntime that the runtime has refused it.
+	// Error ends the call. NotStarted says that the container's program has not run, and ByRuntime that the runtime has
+	// refused it.
 	Error      string `json:"error,omitempty"`
 	NotStarted bool   `json:"notStarted,omitempty"`
 	ByRuntime  bool   `json:"byRuntime,omitempty"`
@@ -115,8 +117,9 @@ func send(c *net.UnixConn, m message) error {
 	if len(fds) > 0 {
 		rights = unix.UnixRights(fds...)
 	}
-	m.Version, m.Event.Error = Version, m.Event.Error[:min(len(m.Event.Error), maxMessage/8)] // JSON makes six bytes of some
-	data, _ := json.Marshal(m)                                                                // plain fields
+	// JSON makes six bytes of some.
+	m.Version, m.Event.Error = Version, m.Event.Error[:min(len(m.Event.Error), maxMessage/8)]
+	data, _ := json.Marshal(m) // plain fields
 	_, _, err := c.WriteMsgUnix(data, rights, nil)
 	runtime.KeepAlive(m.files)
 	return err
@@ -146,7 +149,8 @@ func receive(c *net.UnixConn) (m message, err error) {
 func receivePacket(c *net.UnixConn) (data []byte, fds []int, err error) {
 	data, control := make([]byte, maxMessage), make([]byte, unix.CmsgSpace(8*4))
 	n, controlLen, _, _, err := c.ReadMsgUnix(data, control)
-	if errors.Is(err, unix.ECONNRESET) { // a peer that leaves a message unread gives this first, and what it has sent after it
+	if errors.Is(err, unix.ECONNRESET) {
+		// A peer that leaves a message unread gives this first, and what it has sent after it.
 		n, controlLen, _, _, err = c.ReadMsgUnix(data, control)
 	}
 	if err != nil {

@@ -28,7 +28,8 @@ func connect(t *testing.T) (client, keeper *net.UnixConn) {
 
 func TestTheLastAnswerArrivesAlthoughAMessageIsLeftUnread(t *testing.T) {
 	client, keeper := connect(t)
-	if err := errors.Join(send(client, message{}), send(keeper, message{Event: Event{PID: 7}}), keeper.Close()); err != nil {
+	err := errors.Join(send(client, message{}), send(keeper, message{Event: Event{PID: 7}}), keeper.Close())
+	if err != nil {
 		t.Fatal(err)
 	}
 	if m, err := receive(client); err != nil || m.Event.PID != 7 {
@@ -45,7 +46,8 @@ func TestCallOfAnotherVersionIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	(&server{dir: Dir(t.TempDir())}).serveCall(keeper)
-	if m, err := receive(client); err != nil || !strings.Contains(m.Event.Error, fmt.Sprintf("version %d, not %d", Version, Version+1)) {
+	m, err := receive(client)
+	if err != nil || !strings.Contains(m.Event.Error, fmt.Sprintf("version %d, not %d", Version, Version+1)) {
 		t.Errorf("%+v, %v", m.Event, err)
 	}
 }

@@ -11,8 +11,8 @@ import (
 
 const killedCode = 128 + int(unix.SIGKILL)
 
-// reaper is the only one that waits for children. A container becomes a child when its runtime ends, and may have ended before its
-// pid is known.
+// reaper is the only one that waits for children. A container becomes a child when its runtime ends, and may have ended
+// before its pid is known.
 type reaper struct {
 	mu       sync.Mutex // held across wait4, so that a pid is not reused while somebody signals it
 	children map[int]*process
@@ -100,9 +100,15 @@ func (r *reaper) track(start func() (pid int, err error)) (*process, error) {
 
 // adoptProcess returns a process that is no child. It may have ended already.
 func adoptProcess(id processID) (*process, error) {
-	p := &process{pid: id.PID, signal: func(unix.Signal) {}, ended: make(chan struct{}), exit: Exit{Code: killedCode, Lost: true}}
+	p := &process{
+		pid:    id.PID,
+		signal: func(unix.Signal) {},
+		ended:  make(chan struct{}),
+		exit:   Exit{Code: killedCode, Lost: true},
+	}
 	fd, err := unix.PidfdOpen(id.PID, 0)
-	if stat := readStat(id.PID); stat.start != id.Start || stat.state == "Z" { // after the open, so that the descriptor is of this one
+	if stat := readStat(id.PID); stat.start != id.Start || stat.state == "Z" {
+		// After the open, so that the descriptor is of this one.
 		if err == nil {
 			unix.Close(fd)
 		}
@@ -127,7 +133,8 @@ func adoptProcess(id processID) (*process, error) {
 		defer f.Close()
 		_ = raw.Read(func(fd uintptr) bool {
 			for {
-				if n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0); !errors.Is(err, unix.EINTR) {
+				n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
+				if !errors.Is(err, unix.EINTR) {
 					return n > 0
 				}
 			}

@@ -18,7 +18,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// killPatience is how long a killed process may take to end before it is reported. One that takes longer is stuck in the kernel.
+// killPatience is how long a killed process may take to end before it is reported. One that takes longer is stuck in
+// the kernel.
 const killPatience = 2 * time.Second
 
 var (
@@ -47,7 +48,8 @@ type run struct {
 	over chan struct{} // nothing runs, and exit is set unless startErr is
 	exit Exit
 
-	calling sync.Mutex // held across the runtime's kill and delete, so that none writes to a directory that is being removed
+	// Held across the runtime's kill and delete, so that none writes to a directory that is being removed.
+	calling sync.Mutex
 
 	mu       sync.Mutex
 	released bool // its program may have begun
@@ -128,7 +130,8 @@ func (r *run) create() (err error) {
 	stdio := files{}
 	defer stdio.close()
 	for _, name := range r.fifos() {
-		// Any user may open it, as /dev/stdout needs. The container has both ends, so that it survives the time without a keeper.
+		// Any user may open it, as /dev/stdout needs. The container has both ends, so that it survives the time without
+		// a keeper.
 		if err := errors.Join(unix.Mkfifo(r.path(name), 0o666), os.Chmod(r.path(name), 0o666)); err != nil {
 			return err
 		}
@@ -233,7 +236,8 @@ func (r *run) holdMountNS() {
 	}
 }
 
-// findMountNS is for a run whose first process had ended before this keeper came. The others still have its writable layer as their root.
+// findMountNS is for a run whose first process had ended before this keeper came. The others still have its writable
+// layer as their root.
 func (r *run) findMountNS() {
 	layer := "/" + filepath.Join(r.ref.Pod, r.ref.Run, upperDir) + ","
 	for _, pid := range listProcesses() {
@@ -243,7 +247,8 @@ func (r *run) findMountNS() {
 		}
 		mounts, _ := os.ReadFile(procPath(pid, "mountinfo"))
 		for line := range strings.Lines(string(mounts)) {
-			if fields := strings.Fields(line); len(fields) > 4 && fields[4] == "/" && strings.Contains(line, layer) && isMountNSOf(ns, pid) {
+			fields := strings.Fields(line)
+			if len(fields) > 4 && fields[4] == "/" && strings.Contains(line, layer) && isMountNSOf(ns, pid) {
 				r.mountNS = ns
 				return
 			}

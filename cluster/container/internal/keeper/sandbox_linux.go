@@ -13,8 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// openSandbox returns the namespaces that the containers of a pod share. Its mount namespace has nothing but the pod's tmpfs mounts, so
-// it keeps no file system of the machine busy. All ends when the files are closed. scratch is any directory, and is left as it is.
+// openSandbox returns the namespaces that the containers of a pod share. Its mount namespace has nothing but the pod's
+// tmpfs mounts, so it keeps no file system of the machine busy. All ends when the files are closed. scratch is any
+// directory, and is left as it is.
 func openSandbox(scratch, hostname string) (files, error) {
 	sandbox := files{}
 	err := overlay.OnThread(func() (err error) {
@@ -60,13 +61,18 @@ func mount(source, target, kind string, flags uintptr, options string) error {
 	return nil
 }
 
-// withMounts calls f on a thread whose mount namespace has the run's root and its MountsDir. They last only in what f starts, so
-// nothing is ever to be unmounted.
+// withMounts calls f on a thread whose mount namespace has the run's root and its MountsDir. They last only in what f
+// starts, so nothing is ever to be unmounted.
 func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 	trees := files{}
 	defer trees.close()
 	p.mu.Lock()
-	namespaces := files{"ipc": p.sandbox["ipc"], "uts": p.sandbox["uts"], "net": fromNode[fileNetNS], "pid": fromNode["pid"]}
+	namespaces := files{
+		"ipc": p.sandbox["ipc"],
+		"uts": p.sandbox["uts"],
+		"net": fromNode[fileNetNS],
+		"pid": fromNode["pid"],
+	}
 	err := overlay.OnThread(func() error {
 		if err := unix.Setns(descriptor(p.sandbox["mnt"]), unix.CLONE_NEWNS); err != nil {
 			return os.NewSyscallError("setns", err)
@@ -78,14 +84,17 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 		return err
 	}
 	return overlay.OnThread(func() error {
-		// The node's program may have been started again with mounts of its own. An ordinary user cannot join them, and has made none.
-		if err := unix.Setns(descriptor(fromNode[fileMountNS]), unix.CLONE_NEWNS); err != nil && !errors.Is(err, unix.EPERM) {
+		// The node's program may have been started again with mounts of its own. An ordinary user cannot join them, and
+		// has made none.
+		err := unix.Setns(descriptor(fromNode[fileMountNS]), unix.CLONE_NEWNS)
+		if err != nil && !errors.Is(err, unix.EPERM) {
 			return os.NewSyscallError("setns", err)
 		}
 		if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 			return os.NewSyscallError("unshare", err)
 		}
-		if err := r.cloneSources(trees, func(s Source) bool { return s.Path != "" }); err != nil { // while they are still peers of the machine's mounts
+		if err := r.cloneSources(trees, func(s Source) bool { return s.Path != "" }); err != nil {
+			// While they are still peers of the machine's mounts.
 			return err
 		}
 		if err := mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
@@ -110,7 +119,13 @@ func (r *run) mountRoot() error {
 			return err
 		}
 	}
-	stack := overlay.Stack{Layers: r.plan.Layers, Upper: r.path(upperDir), Work: r.path(workDir), Volatile: true, UserXattrs: r.plan.UserXattrs}
+	stack := overlay.Stack{
+		Layers:     r.plan.Layers,
+		Upper:      r.path(upperDir),
+		Work:       r.path(workDir),
+		Volatile:   true,
+		UserXattrs: r.plan.UserXattrs,
+	}
 	return stack.Mount(r.path(RootDir))
 }
 
@@ -120,13 +135,15 @@ func (r *run) fillMountsDir(trees, namespaces files) error {
 	}
 	for name, ns := range namespaces {
 		if target := filepath.Join(r.path(MountsDir), name); ns != nil {
-			if err := errors.Join(os.WriteFile(target, nil, 0o600), mount(fdPath(ns), target, "", unix.MS_BIND, "")); err != nil {
+			err := errors.Join(os.WriteFile(target, nil, 0o600), mount(fdPath(ns), target, "", unix.MS_BIND, ""))
+			if err != nil {
 				return err
 			}
 		}
 	}
 	for i, source := range r.plan.Sources {
-		if err := attachTree(trees[strconv.Itoa(i)], filepath.Join(r.path(MountsDir), strconv.Itoa(i)), source.Shared); err != nil {
+		err := attachTree(trees[strconv.Itoa(i)], filepath.Join(r.path(MountsDir), strconv.Itoa(i)), source.Shared)
+		if err != nil {
 			return fmt.Errorf("volume %s: %w", source.Name, err)
 		}
 	}
@@ -143,7 +160,8 @@ func attachTree(tree *os.File, target string, shared bool) error {
 		err = os.WriteFile(target, nil, 0o600)
 	}
 	if err == nil {
-		err = os.NewSyscallError("move_mount", unix.MoveMount(descriptor(tree), "", unix.AT_FDCWD, target, unix.MOVE_MOUNT_F_EMPTY_PATH))
+		err = os.NewSyscallError("move_mount",
+			unix.MoveMount(descriptor(tree), "", unix.AT_FDCWD, target, unix.MOVE_MOUNT_F_EMPTY_PATH))
 	}
 	if err != nil || shared {
 		return err
@@ -194,14 +212,16 @@ func (s Source) clone(root string) (*os.File, error) {
 		defer part.Close()
 		top = part
 	}
-	fd, err := unix.OpenTree(descriptor(top), "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE|unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+	fd, err := unix.OpenTree(descriptor(top),
+		"", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE|unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {
 		return nil, os.NewSyscallError("open_tree", err)
 	}
 	return os.NewFile(uintptr(fd), s.Name), nil
 }
 
-// openBeneath never leaves top, whatever links a container puts there meanwhile. Directories that it makes get the mode of top.
+// openBeneath never leaves top, whatever links a container puts there meanwhile. Directories that it makes get the mode
+// of top.
 func openBeneath(top *os.File, path string, resolve uint64, create bool) (*os.File, error) {
 	f, err := OpenAt(top, path, unix.O_PATH, resolve)
 	if !create || !errors.Is(err, unix.ENOENT) || path == "." || strings.HasPrefix(path, "/") {
@@ -235,11 +255,15 @@ func openBeneath(top *os.File, path string, resolve uint64, create bool) (*os.Fi
 // OpenAt is openat2. It follows none of the links in /proc that lead anywhere.
 func OpenAt(dir *os.File, path string, flags, resolve uint64) (*os.File, error) {
 	for try := 0; ; try++ {
-		fd, err := unix.Openat2(descriptor(dir), path, &unix.OpenHow{Flags: flags | unix.O_CLOEXEC, Resolve: resolve | unix.RESOLVE_NO_MAGICLINKS})
+		fd, err := unix.Openat2(descriptor(dir), path, &unix.OpenHow{
+			Flags:   flags | unix.O_CLOEXEC,
+			Resolve: resolve | unix.RESOLVE_NO_MAGICLINKS,
+		})
 		if err == nil {
 			return os.NewFile(uintptr(fd), path), nil
 		}
-		if again := errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EINTR); !again || try == 100 { // any rename on the machine can cause it
+		if again := errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EINTR); !again || try == 100 {
+			// Any rename on the machine can cause it.
 			return nil, err
 		}
 	}

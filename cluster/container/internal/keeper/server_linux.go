@@ -15,7 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// processName is the first word of a keeper's command line. The second is its directory, and descriptor 3 is its socket.
+// processName is the first word of a keeper's command line. The second is its directory, and descriptor 3 is its
+// socket.
 const processName = "clusterparts-keeper"
 
 // AfterStep is for tests, which kill the keeper or the node's program there. Set it before Main.
@@ -169,8 +170,8 @@ func (s *server) find(m message) *run {
 	return r
 }
 
-// prepareSandbox makes the pod's if it has none. Containers that run in that of a dead keeper are killed, since they would share
-// nothing with the new one.
+// prepareSandbox makes the pod's if it has none. Containers that run in that of a dead keeper are killed, since they
+// would share nothing with the new one.
 func (s *server) prepareSandbox(p *pod, first *run) (err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -250,7 +251,8 @@ func (s *server) running(ref Ref) (*run, error) {
 	s.mu.Lock()
 	r := s.runs[ref]
 	s.mu.Unlock()
-	if r == nil || !chans.IsClosed(r.begun) || r.startErr != nil || r.process == nil || chans.IsClosed(r.process.ended) {
+	if r == nil || !chans.IsClosed(r.begun) || r.startErr != nil || r.process == nil ||
+		chans.IsClosed(r.process.ended) {
 		return nil, errors.New("the container does not run")
 	}
 	return r, nil

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// OnThread calls f on a thread that has a working directory of its own and the umask 022, and ends with f. Goroutines that f starts
-// run elsewhere. A panic becomes an error.
+// OnThread calls f on a thread that has a working directory of its own and the umask 022, and ends with f. Goroutines
+// that f starts run elsewhere. A panic becomes an error.
 func OnThread(f func() error) error {
 	done := make(chan error, 1)
 	go func() {
@@ -42,11 +42,12 @@ type Stack struct {
 	Layers      []string // lowest first; at least one
 	Upper, Work string   // on one file system. Without them the stack is read-only, and needs two layers.
 	Volatile    bool     // Upper is never synced, so it is of no use after a crash of the machine
-	UserXattrs  bool     // the layers were made in a user namespace, where overlayfs needs user.overlay.* for trusted.overlay.*
+	// The layers were made in a user namespace, where overlayfs needs user.overlay.* for trusted.overlay.*
+	UserXattrs bool
 }
 
-// With mounts the stack on target in a new mount namespace, and calls f there, as [OnThread] does. The mount ends with f, unless f has
-// started a process.
+// With mounts the stack on target in a new mount namespace, and calls f there, as [OnThread] does. The mount ends with
+// f, unless f has started a process.
 func (s Stack) With(target string, f func() error) error {
 	return OnThread(func() error {
 		if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {

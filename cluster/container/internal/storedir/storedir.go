@@ -26,8 +26,8 @@ func IsDiskFull(err error) bool {
 	return errors.Is(err, ErrDiskFull) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
-// Claim makes or checks a directory whose file "format" has one line, closes it to other users, and returns its lock. config names
-// the type whose field Dir it is.
+// Claim makes or checks a directory whose file "format" has one line, closes it to other users, and returns its lock.
+// config names the type whose field Dir it is.
 func Claim(dir, format, config string) (_ *os.File, err error) {
 	const formatFile = "format"
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -40,7 +40,11 @@ func Claim(dir, format, config string) (_ *os.File, err error) {
 	entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool { return e.Name() == "lost+found" })
 	if len(entries) > 0 && !slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() == formatFile }) {
 		// The store would delete what it takes for its own.
-		return nil, &clusterparts.FieldError{Object: config, Path: "Dir", Reason: "is neither empty nor made by this package"}
+		return nil, &clusterparts.FieldError{
+			Object: config,
+			Path:   "Dir",
+			Reason: "is neither empty nor made by this package",
+		}
 	}
 	lock, err := os.OpenFile(filepath.Join(dir, formatFile), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -55,7 +59,11 @@ func Claim(dir, format, config string) (_ *os.File, err error) {
 		return nil, err
 	}
 	if !IsOurs(lock) { // root would leave files that the owner cannot read
-		return nil, &clusterparts.FieldError{Object: config, Path: "Dir", Reason: "belongs to another user; to take it over, use chown -R"}
+		return nil, &clusterparts.FieldError{
+			Object: config,
+			Path:   "Dir",
+			Reason: "belongs to another user; to take it over, use chown -R",
+		}
 	}
 	switch text, _ := io.ReadAll(io.LimitReader(lock, 64)); {
 	case len(text) == 0 && len(entries) <= 1:

@@ -17,11 +17,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lifelineEnv has the number of a pipe from the outer process. It brings one byte when the IDs are mapped, and ends with that process.
+// lifelineEnv has the number of a pipe from the outer process. It brings one byte when the IDs are mapped, and ends
+// with that process.
 const lifelineEnv = "CLUSTERPARTS_USERNS_FD"
 
-// Enter returns at once for root. Otherwise it starts the program again in a user namespace, returns nil there, and ends this process
-// as that one ends. If there can be no such namespace, it returns why.
+// Enter returns at once for root. Otherwise it starts the program again in a user namespace, returns nil there, and
+// ends this process as that one ends. If there can be no such namespace, it returns why.
 func Enter() error {
 	if lifeline, err := strconv.Atoi(os.Getenv(lifelineEnv)); err == nil {
 		return settle(lifeline)
@@ -113,7 +114,9 @@ func relaySignals(cmd *exec.Cmd) int {
 	go func() {
 		for s := range signals {
 			group, err := unix.IoctlGetInt(0, unix.TIOCGPGRP)
-			if fromKeyboard := (s == unix.SIGINT || s == unix.SIGQUIT) && err == nil && group == unix.Getpgrp(); !fromKeyboard { // else it has it too
+			fromKeyboard := (s == unix.SIGINT || s == unix.SIGQUIT) && err == nil && group == unix.Getpgrp()
+			if !fromKeyboard {
+				// Else it has it too.
 				_ = cmd.Process.Signal(s)
 			}
 		}
@@ -131,8 +134,13 @@ func settle(lifeline int) error {
 		return os.NewSyscallError("exec", unix.Exec("/proc/self/exe", os.Args, os.Environ()))
 	}
 	unix.CloseOnExec(lifeline)
-	// The kernel kills this process when the pipe ends. A parent-death signal would be lost with the thread that has asked for it.
-	for _, setting := range [][2]int{{unix.F_SETOWN, os.Getpid()}, {unix.F_SETSIG, int(unix.SIGKILL)}, {unix.F_SETFL, unix.O_ASYNC}} {
+	// The kernel kills this process when the pipe ends. A parent-death signal would be lost with the thread that has
+	// asked for it.
+	for _, setting := range [][2]int{
+		{unix.F_SETOWN, os.Getpid()},
+		{unix.F_SETSIG, int(unix.SIGKILL)},
+		{unix.F_SETFL, unix.O_ASYNC},
+	} {
 		if _, err := unix.FcntlInt(uintptr(lifeline), setting[0], setting[1]); err != nil {
 			return os.NewSyscallError("fcntl", err)
 		}
@@ -141,7 +149,10 @@ func settle(lifeline int) error {
 		os.Exit(1)
 	}
 	if !hasCapabilities() {
-		return fmt.Errorf("%w: the user namespace gives no capabilities; see the sysctl kernel.apparmor_restrict_unprivileged_userns", os.ErrPermission)
+		return fmt.Errorf(
+			"%w: the user namespace gives no capabilities; see the sysctl kernel.apparmor_restrict_unprivileged_userns",
+			os.ErrPermission,
+		)
 	}
 	return os.Unsetenv(lifelineEnv)
 }
@@ -153,7 +164,8 @@ func readsByte(lifeline int) bool {
 		timeout = 5000 // ms; the byte follows the mapping of groups, or was read before the exec
 	}
 	for {
-		if n, err := unix.Poll([]unix.PollFd{{Fd: int32(lifeline), Events: unix.POLLIN}}, timeout); !errors.Is(err, unix.EINTR) {
+		n, err := unix.Poll([]unix.PollFd{{Fd: int32(lifeline), Events: unix.POLLIN}}, timeout)
+		if !errors.Is(err, unix.EINTR) {
 			if n > 0 {
 				n, _ = unix.Read(lifeline, make([]byte, 1))
 			}
@@ -164,7 +176,8 @@ func readsByte(lifeline int) bool {
 
 func hasCapabilities() bool {
 	var sets [2]unix.CapUserData
-	return unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]) == nil && sets[0].Effective&(1<<unix.CAP_SYS_ADMIN) != 0
+	return unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]) == nil &&
+		sets[0].Effective&(1<<unix.CAP_SYS_ADMIN) != 0
 }
 
 // IDs are the users and groups that exist for this process.

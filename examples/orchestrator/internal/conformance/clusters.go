@@ -18,8 +18,8 @@ import (
 	"github.com/clusterparts/clusterparts/examples/orchestrator/internal/site"
 )
 
-// A machine that is busy with tests must not be taken for dead. The tests of runtime classes expect that handler. Those of volumes set a level
-// of SELinux, which a kubelet ignores on a machine without it, and a node here refuses.
+// A machine that is busy with tests must not be taken for dead. The tests of runtime classes expect that handler. Those
+// of volumes set a level of SELinux, which a kubelet ignores on a machine without it, and a node here refuses.
 const configuration = `
 failover: 2m
 logLevel: info
@@ -84,13 +84,19 @@ func (r *run) withCluster(ctx context.Context, use func(context.Context, testClu
 	return errors.Join(context.Cause(ctx), err)
 }
 
-// runTests gives the serial tests clusters of their own. They mostly wait, and one after the other would take longer than all the rest.
+// runTests gives the serial tests clusters of their own. They mostly wait, and one after the other would take longer
+// than all the rest.
 func (r *run) runTests(ctx context.Context, tests []*test) error {
 	var clusters errgroup.Group
-	for _, share := range divideTests(slices.DeleteFunc(slices.Clone(tests), func(t *test) bool { return !t.isSerial() }), r.clusters) {
+	for _, share := range divideTests(slices.DeleteFunc(slices.Clone(tests), func(t *test) bool {
+		return !t.isSerial()
+	}), r.clusters) {
 		clusters.Go(func() error {
-			return repeatUntilEnded(share, func(left []*test) error { // anew after an interruption, which may leave taints
-				return r.withCluster(ctx, func(ctx context.Context, c testCluster) error { return r.runProcess(ctx, c, left) })
+			return repeatUntilEnded(share, func(left []*test) error {
+				// Anew after an interruption, which may leave taints.
+				return r.withCluster(ctx, func(ctx context.Context, c testCluster) error {
+					return r.runProcess(ctx, c, left)
+				})
 			})
 		})
 	}

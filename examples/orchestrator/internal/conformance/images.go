@@ -21,7 +21,8 @@ import (
 //go:embed images.go
 var recipe string
 
-// prepareImages returns a store with stand-ins for the tests' images. It is kept until this file or Kubernetes' version changes.
+// prepareImages returns a store with stand-ins for the tests' images. It is kept until this file or Kubernetes' version
+// changes.
 func prepareImages(ctx context.Context, o options) (dir string, err error) {
 	dir = filepath.Join(o.cache, fmt.Sprintf("images-%.6x", sha256.Sum256([]byte(recipe+o.source))))
 	if _, err := os.Stat(dir); err == nil {
@@ -51,7 +52,8 @@ func prepareImages(ctx context.Context, o options) (dir string, err error) {
 			return "", err
 		}
 	}
-	if err := errors.Join(store.Close(), os.Rename(partial, dir)); !errors.Is(err, os.ErrExist) { // another run was faster
+	if err := errors.Join(store.Close(), os.Rename(partial, dir)); !errors.Is(err, os.ErrExist) {
+		// Another run was faster.
 		return dir, err
 	}
 	return dir, nil
@@ -75,17 +77,28 @@ func describeImages(o options) (map[string]imagefile.Image, error) {
 		return layer
 	}
 
-	const users, groups = "root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n", "root:x:0:\nnogroup:x:65534:\n"
+	const users, groups = "root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n",
+		"root:x:0:\nnogroup:x:65534:\n"
 	base := imagefile.Layer{
-		"tmp/": {Mode: 0o1777}, "root/": {Mode: 0o700}, "home/": {Mode: 0o755}, "var/run/": {Mode: 0o755}, "usr/bin/env": {Link: "/bin/busybox"},
-		"etc/passwd": text(users), "etc/group": text(groups), "etc/nsswitch.conf": text("hosts: files dns\n"),
+		"tmp/":              {Mode: 0o1777},
+		"root/":             {Mode: 0o700},
+		"home/":             {Mode: 0o755},
+		"var/run/":          {Mode: 0o755},
+		"usr/bin/env":       {Link: "/bin/busybox"},
+		"etc/passwd":        text(users),
+		"etc/group":         text(groups),
+		"etc/nsswitch.conf": text("hosts: files dns\n"),
 	}
 	for applet := range strings.FieldsSeq(string(applets)) {
 		base["bin/"+applet] = imagefile.File{Link: "busybox"}
 	}
 
-	tools := imagefile.Layer{"bin/sh": {Link: "bash"}, "bin/nc": {Link: "nc.openbsd"}} // busybox's shell would prefer its own nc
-	for _, to := range []string{"bin/bash", "bin/nc.openbsd", "usr/bin/curl", "usr/bin/dig", "usr/bin/nslookup", "usr/bin/getent", "sbin/ip", "sbin/ss"} {
+	// busybox's shell would prefer its own nc.
+	tools := imagefile.Layer{"bin/sh": {Link: "bash"}, "bin/nc": {Link: "nc.openbsd"}}
+	for _, to := range []string{
+		"bin/bash", "bin/nc.openbsd", "usr/bin/curl", "usr/bin/dig", "usr/bin/nslookup", "usr/bin/getent", "sbin/ip",
+		"sbin/ss",
+	} {
 		err = errors.Join(err, tools.AddProgram(to, path.Base(to)))
 	}
 
@@ -95,18 +108,25 @@ func describeImages(o options) (map[string]imagefile.Image, error) {
 	agnhost := sourceFiles("agnhost/porter", "localhost.crt", "localhost.key")
 	agnhost["agnhost-2"], agnhost["uploads/"] = imagefile.File{Link: "agnhost"}, imagefile.File{Mode: 0o755}
 	agnhost["etc/passwd"] = text(users + "user-defined-in-image:x:1000:1000::/home:/bin/sh\n")
-	agnhost["etc/group"] = text(groups + "user-defined-in-image:x:1000:\ngroup-defined-in-image:x:50000:user-defined-in-image\n")
+	agnhost["etc/group"] = text(groups +
+		"user-defined-in-image:x:1000:\ngroup-defined-in-image:x:50000:user-defined-in-image\n")
 
 	setuid := imagefile.Layer{"usr/local/bin/nnp": script(`echo "Effective uid: $(/usr/bin/id -u)"`)}
-	err = errors.Join(err, base.AddProgram("bin/busybox", "busybox"), agnhost.AddProgram("agnhost", o.tools+"/agnhost"), setuid.AddProgram("usr/bin/id", "id"))
+	err = errors.Join(err, base.AddProgram("bin/busybox", "busybox"), agnhost.AddProgram("agnhost", o.tools+"/agnhost"),
+		setuid.AddProgram("usr/bin/id", "id"))
 	setuid["usr/bin/id"] = imagefile.File{Mode: 0o4755, Data: setuid["usr/bin/id"].Data}
 
 	agnhostWith := func(command string, more imagefile.Layer) imagefile.Image {
-		return imagefile.Image{Entrypoint: []string{"/agnhost"}, Cmd: []string{command}, Layers: layers{base, tools, agnhost, more}}
+		return imagefile.Image{
+			Entrypoint: []string{"/agnhost"},
+			Cmd:        []string{command},
+			Layers:     layers{base, tools, agnhost, more},
+		}
 	}
 	nginx := func(version string) imagefile.Image {
 		return imagefile.Image{Cmd: []string{"nginx"}, Layers: layers{base, {
-			"usr/sbin/nginx": daemon("httpd -f -p 80 -h /usr/share/nginx/html"), "usr/share/nginx/html/index.html": text("Welcome to nginx! " + version),
+			"usr/sbin/nginx":                  daemon("httpd -f -p 80 -h /usr/share/nginx/html"),
+			"usr/share/nginx/html/index.html": text("Welcome to nginx! " + version),
 		}}}
 	}
 	images := map[string]imagefile.Image{

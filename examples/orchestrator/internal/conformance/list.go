@@ -75,7 +75,8 @@ func chooseTests(all []*test, patterns []string) ([]*test, error) {
 	return slices.DeleteFunc(slices.Clone(all), func(t *test) bool { return len(patterns) > 0 && !chosen[t] }), nil
 }
 
-// divideTests returns shares that take about equally long. Starting a process is costly, so each has some 40 s of work if it can.
+// divideTests returns shares that take about equally long. Starting a process is costly, so each has some 40 s of work
+// if it can.
 func divideTests(tests []*test, atMost int) [][]*test {
 	total := 0
 	for _, t := range tests {
@@ -83,7 +84,9 @@ func divideTests(tests []*test, atMost int) [][]*test {
 	}
 	count := min(atMost, len(tests), 1+total/40)
 	shares, seconds := make([][]*test, count), make([]int, count)
-	for _, t := range slices.SortedStableFunc(slices.Values(tests), func(a, b *test) int { return b.seconds - a.seconds }) {
+	for _, t := range slices.SortedStableFunc(slices.Values(tests), func(a, b *test) int {
+		return b.seconds - a.seconds
+	}) {
 		least := slices.Index(seconds, slices.Min(seconds))
 		shares[least], seconds[least] = append(shares[least], t), seconds[least]+t.seconds
 	}

@@ -1,7 +1,7 @@
 //go:build linux
 
-// Command conformance runs Kubernetes' official conformance tests on the orchestrator, and compares the results with tests.tsv.
-// .ci/conformance builds what it needs, and calls it.
+// Command conformance runs Kubernetes' official conformance tests on the orchestrator, and compares the results with
+// tests.tsv. .ci/conformance builds what it needs, and calls it.
 package main
 
 import (
@@ -35,7 +35,8 @@ func main() {
 	flag.StringVar(&o.logs, "logs", "", "a `directory` for the output of each test and node")
 	flag.IntVar(&o.processes, "p", 20, "at most so many tests run at once on the shared cluster")
 	flag.IntVar(&o.clusters, "clusters", 4, "at most so many serial tests run at once, each alone on a further cluster")
-	flag.DurationVar(&o.limit, "limit", time.Minute, "how much longer than usual a test may take; usual is up to 1.5 times its seconds in the list")
+	flag.DurationVar(&o.limit, "limit", time.Minute,
+		"how much longer than usual a test may take; usual is up to 1.5 times its seconds in the list")
 	flag.BoolVar(&o.passing, "passing", false, "only the tests that the list has as passing")
 	flag.BoolVar(&o.failing, "failing", false, "only the others")
 	flag.BoolVar(&o.record, "record", false, "add new passes to the list, with their seconds")
@@ -59,7 +60,9 @@ func runSuite(ctx context.Context, o options, patterns []string) error {
 	} else if o.processes < 1 || o.clusters < 1 {
 		return errors.New("-p and -clusters must be at least 1")
 	}
-	chosen = slices.DeleteFunc(chosen, func(t *test) bool { return o.passing && t.listed != passes || o.failing && t.listed == passes })
+	chosen = slices.DeleteFunc(chosen, func(t *test) bool {
+		return o.passing && t.listed != passes || o.failing && t.listed == passes
+	})
 	r := &run{options: o}
 	r.images, err = prepareImages(ctx, o)
 	if err != nil {
@@ -80,7 +83,8 @@ func runSuite(ctx context.Context, o options, patterns []string) error {
 			err = errors.Join(err, fmt.Errorf("%s is listed as passing, and has not passed", t.source))
 		}
 	}
-	fmt.Printf("%d of %d passed in %v, %d of them new; the logs are in %s\n", passed, len(chosen), time.Since(began).Round(time.Second), added, o.logs)
+	fmt.Printf("%d of %d passed in %v, %d of them new; the logs are in %s\n",
+		passed, len(chosen), time.Since(began).Round(time.Second), added, o.logs)
 	if o.record {
 		err = errors.Join(err, writeList(o.list, all))
 	}

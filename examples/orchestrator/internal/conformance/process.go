@@ -18,8 +18,8 @@ import (
 
 const cleanupTime = 15 * time.Second // of a test that is interrupted
 
-// runProcess runs tests one after the other in one e2e.test. That has no limit for a single test, so the process is interrupted when one
-// is overdue, and the rest are left for the next. Without an error, at least one test has ended.
+// runProcess runs tests one after the other in one e2e.test. That has no limit for a single test, so the process is
+// interrupted when one is overdue, and the rest are left for the next. Without an error, at least one test has ended.
 func (r *run) runProcess(ctx context.Context, c testCluster, tests []*test) error {
 	log, err := os.Create(filepath.Join(r.logs, fmt.Sprintf("process-%d.log", r.processesCount.Add(1))))
 	if err != nil {
@@ -27,9 +27,21 @@ func (r *run) runProcess(ctx context.Context, c testCluster, tests []*test) erro
 	}
 	defer log.Close()
 	words := []string{
-		"GOGC=400", r.tools + "/e2e.test", "-test.run=^TestE2E$", "-kubectl-path=" + r.tools + "/kubectl", "-provider=skeleton", "-num-nodes=2",
-		"-allowed-not-ready-nodes=-1", "-dump-logs-on-failure=false", "-disable-log-dump",
-		"-ginkgo.v", "-ginkgo.no-color", "-ginkgo.silence-skips", "-ginkgo.grace-period=2s", "-ginkgo.timeout=24h", "-ginkgo.label-filter=Conformance",
+		"GOGC=400",
+		r.tools + "/e2e.test",
+		"-test.run=^TestE2E$",
+		"-kubectl-path=" + r.tools + "/kubectl",
+		"-provider=skeleton",
+		"-num-nodes=2",
+		"-allowed-not-ready-nodes=-1",
+		"-dump-logs-on-failure=false",
+		"-disable-log-dump",
+		"-ginkgo.v",
+		"-ginkgo.no-color",
+		"-ginkgo.silence-skips",
+		"-ginkgo.grace-period=2s",
+		"-ginkgo.timeout=24h",
+		"-ginkgo.label-filter=Conformance",
 	}
 	for _, t := range tests {
 		words = append(words, "-ginkgo.focus=^Kubernetes e2e suite "+regexp.QuoteMeta(t.name)+"$")
@@ -58,11 +70,14 @@ func (r *run) runProcess(ctx context.Context, c testCluster, tests []*test) erro
 
 var (
 	verdictLine = regexp.MustCompile(`^• (\[[A-Z!]+\] )?\[[0-9.]+ seconds\]\n`)
-	failureText = regexp.MustCompile(`(?ms)^• \[(?:FAILED|PANICKED).*?^  \[(?:FAILED|PANICKED)\] (.*?)^  In \[[^\n]* at: \S*?([^/\s]+) `)
-	stepLine    = regexp.MustCompile(`(?m)^  STEP: (.*?)(?: @ [0-9/]+ [0-9:.]+)?$`)
+	failureText = regexp.MustCompile(
+		`(?ms)^• \[(?:FAILED|PANICKED).*?^  \[(?:FAILED|PANICKED)\] (.*?)^  In \[[^\n]* at: \S*?([^/\s]+) `,
+	)
+	stepLine = regexp.MustCompile(`(?m)^  STEP: (.*?)(?: @ [0-9/]+ [0-9:.]+)?$`)
 )
 
-// followOutput reads what Ginkgo prints with -v. A test passes only by a line that says so; one that skips itself has none.
+// followOutput reads what Ginkgo prints with -v. A test passes only by a line that says so; one that skips itself has
+// none.
 func followOutput(output io.Reader, tests []*test, began func(*test), ended func(t *test, text string)) {
 	var (
 		current    *test
@@ -84,7 +99,10 @@ func followOutput(output io.Reader, tests []*test, began func(*test), ended func
 		if err != nil {
 			return
 		}
-		if i := slices.IndexFunc(tests, func(t *test) bool { return t != current && !t.ended && strings.HasPrefix(line, t.name) }); i >= 0 {
+		i := slices.IndexFunc(tests, func(t *test) bool {
+			return t != current && !t.ended && strings.HasPrefix(line, t.name)
+		})
+		if i >= 0 {
 			finish()
 			current, since = tests[i], time.Now()
 			began(current)
@@ -125,7 +143,8 @@ func (r *run) reportResult(t *test, text string) error {
 	} else {
 		fmt.Printf("FAIL %s %.0fs %s\n", t.source, t.took.Seconds(), explainFailure(text))
 	}
-	log, err := os.OpenFile(filepath.Join(r.logs, strings.ReplaceAll(t.source, "/", "-")+".log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	log, err := os.OpenFile(filepath.Join(r.logs, strings.ReplaceAll(t.source, "/", "-")+".log"),
+		os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
 		return err
 	}

@@ -32,7 +32,9 @@ func TestOnlyAVerdictMakesAPass(t *testing.T) {
   ------------------------------
   Interrupted by User
 `
-	tests := []*test{{name: "[a] never begins"}, {name: "[a] skips"}, {name: "[a] passes"}, {name: "[a] fails"}, {name: "[a] hangs"}}
+	tests := []*test{
+		{name: "[a] never begins"}, {name: "[a] skips"}, {name: "[a] passes"}, {name: "[a] fails"}, {name: "[a] hangs"},
+	}
 	var got []string
 	followOutput(strings.NewReader(output), tests, func(*test) {}, func(t *test, text string) {
 		if t.passed {
@@ -41,7 +43,9 @@ func TestOnlyAVerdictMakesAPass(t *testing.T) {
 			got = append(got, strings.TrimRight(explainFailure(text), " -"))
 		}
 	})
-	want := []string{"[SKIPPED] no nodes", "[a] passes", "a.go:7: Expected 1", `overdue at "waiting", after: still pending`}
+	want := []string{
+		"[SKIPPED] no nodes", "[a] passes", "a.go:7: Expected 1", `overdue at "waiting", after: still pending`,
+	}
 	if !slices.Equal(got, want) || tests[0].ended {
 		t.Errorf("the results are %q; want %q", got, want)
 	}
@@ -52,7 +56,13 @@ func TestListHasAllTests(t *testing.T) {
 	if err != nil || len(all) != 462 {
 		t.Fatalf("%d tests, %v", len(all), err)
 	}
-	for pattern, want := range map[string]int{"network/dns.go": 8, "dns.go:55,130": 2, "common/network/": 4, "dns.go:56": 0, "ns.go": 0} {
+	for pattern, want := range map[string]int{
+		"network/dns.go":  8,
+		"dns.go:55,130":   2,
+		"common/network/": 4,
+		"dns.go:56":       0,
+		"ns.go":           0,
+	} {
 		if chosen, err := chooseTests(all, []string{pattern}); len(chosen) != want || (err != nil) != (want == 0) {
 			t.Errorf("%s chooses %d tests, %v; want %d", pattern, len(chosen), err, want)
 		}

@@ -53,7 +53,9 @@ func Run(ctx context.Context, out io.Writer) (err error) {
 	if err := errors.Join(s.tell(ctx, began), s.site.Close()); err != nil {
 		return err
 	}
-	fmt.Fprintf(out, "\nThe demo has passed in %.0f s, and has removed its machines. \"orchestrator up\" starts a real cluster.\n", time.Since(began).Seconds())
+	fmt.Fprintf(out,
+		"\nThe demo has passed in %.0f s, and has removed its machines. \"orchestrator up\" starts a real cluster.\n",
+		time.Since(began).Seconds())
 	return nil
 }
 
@@ -61,7 +63,13 @@ func checkMachine() (err error) {
 	if os.Geteuid() != 0 {
 		err = errors.New("it needs root, to make its machines")
 	}
-	for _, need := range [][]string{{"runc or crun", "runc", "crun"}, {"kubectl", "kubectl"}, {"util-linux", "unshare"}, {"mount", "mount"}, {"ldd", "ldd"}} {
+	for _, need := range [][]string{
+		{"runc or crun", "runc", "crun"},
+		{"kubectl", "kubectl"},
+		{"util-linux", "unshare"},
+		{"mount", "mount"},
+		{"ldd", "ldd"},
+	} {
 		if !slices.ContainsFunc(need[1:], func(name string) bool { _, err := exec.LookPath(name); return err == nil }) {
 			err = errors.Join(err, fmt.Errorf("install %s: %s is not in PATH", need[0], need[1]))
 		}
@@ -159,9 +167,12 @@ func (s *story) formCluster(ctx context.Context) error {
 	}
 	s.desk = s.machines["server2"]
 	s.desk.Env = append(s.desk.Env, "KUBECONFIG="+s.desk.Kubeconfig())
-	s.customer.client = http.Client{Timeout: failover, Transport: &http.Transport{DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
-		return s.site.Switch.DialContext(ctx, network, s.desk.Addr.String()+":80")
-	}}}
+	s.customer.client = http.Client{
+		Timeout: failover,
+		Transport: &http.Transport{DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
+			return s.site.Switch.DialContext(ctx, network, s.desk.Addr.String()+":80")
+		}},
+	}
 	if err := s.awaitStatus(ctx, "Voting servers: 3"); err != nil {
 		return err
 	}
@@ -173,7 +184,11 @@ func (s *story) pushShop(ctx context.Context, version string) error {
 	if err := files.AddProgram(shopProgram[1:], s.program); err != nil {
 		return err
 	}
-	archive, err := imagefile.Image{Entrypoint: []string{shopProgram}, Env: []string{"VERSION=" + version, "GODEBUG=netdns=go"}, Layers: []imagefile.Layer{files}}.Archive()
+	archive, err := imagefile.Image{
+		Entrypoint: []string{shopProgram},
+		Env:        []string{"VERSION=" + version, "GODEBUG=netdns=go"},
+		Layers:     []imagefile.Layer{files},
+	}.Archive()
 	if err != nil {
 		return err
 	}
@@ -190,7 +205,9 @@ func (s *story) deployShop(ctx context.Context) error {
 	if err := s.pushShop(ctx, "1"); err != nil {
 		return err
 	}
-	if err := s.enter(ctx, strings.NewReader(manifests), "kubectl apply -f -", "kubectl rollout status statefulset/database", awaitWeb, listPods); err != nil {
+	err := s.enter(ctx, strings.NewReader(manifests), "kubectl apply -f -",
+		"kubectl rollout status statefulset/database", awaitWeb, listPods)
+	if err != nil {
 		return err
 	}
 	if err := repeatUntilNil(ctx, s.customer.order); err != nil {
@@ -203,7 +220,9 @@ func (s *story) verifyShop(ctx context.Context, version string) error {
 	if err := errors.Join(s.customer.order(ctx), s.customer.verifyOrders(ctx, version)); err != nil {
 		return err
 	}
-	fmt.Fprintf(s.out, "ok: version %s answers at http://shop.example.com, and its database has all %d confirmed orders\n", version, len(s.customer.confirmed))
+	fmt.Fprintf(s.out,
+		"ok: version %s answers at http://shop.example.com, and its database has all %d confirmed orders\n",
+		version, len(s.customer.confirmed))
 	return nil
 }
 
@@ -229,13 +248,15 @@ func (s *story) updateShop(ctx context.Context) error {
 		return err
 	}
 	return s.underLoad(ctx, false, func() error {
-		return s.enter(ctx, nil, "kubectl set image deployment/web web=registry.cluster.local/shop:2", awaitWeb, listPods)
+		return s.enter(ctx, nil, "kubectl set image deployment/web web=registry.cluster.local/shop:2",
+			awaitWeb, listPods)
 	})
 }
 
 func (s *story) loseServer(ctx context.Context) error {
 	return s.underLoad(ctx, false, func() error {
-		if err := errors.Join(s.machines["server1"].CutPower(), s.awaitStatus(ctx, "server1 .*(Down|Lost)")); err != nil {
+		err := errors.Join(s.machines["server1"].CutPower(), s.awaitStatus(ctx, "server1 .*(Down|Lost)"))
+		if err != nil {
 			return err
 		}
 		return s.enter(ctx, nil, "kubectl scale deployment/web --replicas=5", awaitWeb, "orchestrator status")
@@ -249,7 +270,8 @@ func (s *story) loseWorker(ctx context.Context) error {
 	if err != nil || s.machines[victim] == nil {
 		return errors.Join(err, fmt.Errorf("the shop's pods are on %q", nodes))
 	}
-	fmt.Fprintf(s.out, "%s has %d of the shop's pods. Orders that go there are lost until the cluster notices.\n", victim, strings.Count(nodes, victim))
+	fmt.Fprintf(s.out, "%s has %d of the shop's pods. Orders that go there are lost until the cluster notices.\n",
+		victim, strings.Count(nodes, victim))
 	return s.underLoad(ctx, true, func() error {
 		if err := errors.Join(s.machines[victim].CutPower(), s.awaitStatus(ctx, victim+" .*Lost")); err != nil {
 			return err

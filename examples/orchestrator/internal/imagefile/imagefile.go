@@ -1,4 +1,5 @@
-// Package imagefile makes container images from this machine's programs, for the demo and the tests, which have no registry to pull from.
+// Package imagefile makes container images from this machine's programs, for the demo and the tests, which have no
+// registry to pull from.
 package imagefile
 
 import (
@@ -97,7 +98,12 @@ func (i Image) Archive() (*bytes.Buffer, error) {
 	type object = map[string]any
 	for name, value := range (object{
 		"manifest.json": []object{{"Config": "config.json", "Layers": names}},
-		"config.json":   object{"os": "linux", "architecture": runtime.GOARCH, "config": i, "rootfs": object{"type": "layers", "diff_ids": digests}},
+		"config.json": object{
+			"os":           "linux",
+			"architecture": runtime.GOARCH,
+			"config":       i,
+			"rootfs":       object{"type": "layers", "diff_ids": digests},
+		},
 	}) {
 		data, _ := json.Marshal(value) // plain values
 		files[name] = File{Data: data}

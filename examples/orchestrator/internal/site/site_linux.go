@@ -29,7 +29,8 @@ type Site struct {
 
 var switchAddr = netip.MustParseAddr("10.0.0.254")
 
-// Open makes a site whose files are in a new directory within parent. All its nodes have that text as their configuration.
+// Open makes a site whose files are in a new directory within parent. All its nodes have that text as their
+// configuration.
 func Open(parent, orchestrator, configuration string) (_ *Site, err error) {
 	s := new(Site)
 	s.Switch, err = netns.New()
@@ -38,8 +39,10 @@ func Open(parent, orchestrator, configuration string) (_ *Site, err error) {
 	}
 	s.dir, err = os.MkdirTemp(parent, "orchestrator-")
 	if err == nil {
-		err = errors.Join(s.Switch.Sysctl("net.ipv4.ip_forward", "0"), s.Switch.Bridge("switch"), s.Switch.AddAddr("switch", netip.PrefixFrom(switchAddr, 24)),
-			os.Symlink(orchestrator, s.dir+"/orchestrator"), os.WriteFile(s.dir+"/config.yaml", []byte(configuration), 0o600))
+		err = errors.Join(s.Switch.Sysctl("net.ipv4.ip_forward", "0"), s.Switch.Bridge("switch"),
+			s.Switch.AddAddr("switch", netip.PrefixFrom(switchAddr, 24)),
+			os.Symlink(orchestrator, s.dir+"/orchestrator"),
+			os.WriteFile(s.dir+"/config.yaml", []byte(configuration), 0o600))
 	}
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
@@ -73,8 +76,18 @@ type Machine struct {
 func (s *Site) Boot(name string) (_ *Machine, err error) {
 	home := filepath.Join(s.dir, name)
 	m := &Machine{
-		Name: name, Addr: netip.AddrFrom4([4]byte{10, 0, 0, byte(len(s.machines) + 1)}), Home: home, Lib: home + ".lib", Log: home + ".log", site: s,
-		Env: []string{"HOME=" + home, "TMPDIR=" + home, "PATH=" + s.dir + ":" + os.Getenv("PATH"), "ORCHESTRATOR_CONFIG=" + s.dir + "/config.yaml"},
+		Name: name,
+		Addr: netip.AddrFrom4([4]byte{10, 0, 0, byte(len(s.machines) + 1)}),
+		Home: home,
+		Lib:  home + ".lib",
+		Log:  home + ".log",
+		site: s,
+		Env: []string{
+			"HOME=" + home,
+			"TMPDIR=" + home,
+			"PATH=" + s.dir + ":" + os.Getenv("PATH"),
+			"ORCHESTRATOR_CONFIG=" + s.dir + "/config.yaml",
+		},
 	}
 	m.net, err = netns.New()
 	if err != nil {
@@ -87,7 +100,8 @@ func (s *Site) Boot(name string) (_ *Machine, err error) {
 	s.machines = append(s.machines, m)
 	err = errors.Join(os.Mkdir(m.Home, 0o700), os.Mkdir(m.Lib, 0o755),
 		netns.Veth(s.Switch, name, m.net, "eth0"), s.Switch.Enslave(name, "switch"),
-		m.net.AddAddr("eth0", netip.PrefixFrom(m.Addr, 24)), m.net.AddRoute(netip.MustParsePrefix("0.0.0.0/0"), switchAddr))
+		m.net.AddAddr("eth0", netip.PrefixFrom(m.Addr, 24)),
+		m.net.AddRoute(netip.MustParsePrefix("0.0.0.0/0"), switchAddr))
 	if err == nil {
 		_, err = m.box.Run("sh", "-ec", `mount --bind "$0" /var/lib
 			touch /run/resolv.conf
@@ -105,7 +119,12 @@ func (m *Machine) CPU() (time.Duration, error) { return m.box.CPU() }
 // Start starts a program, which is killed when ctx ends. Words like NAME=value may come before it.
 func (m *Machine) Start(ctx context.Context, in io.Reader, out io.Writer, words ...string) (*box.Process, error) {
 	cmd := exec.CommandContext(ctx, "env", words...)
-	cmd.Dir, cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = m.Home, slices.Clone(m.Env), in, out, out, 10*time.Second
+	cmd.Dir = m.Home
+	cmd.Env = slices.Clone(m.Env)
+	cmd.Stdin = in
+	cmd.Stdout = out
+	cmd.Stderr = out
+	cmd.WaitDelay = 10 * time.Second
 	return m.box.Start(cmd)
 }
 

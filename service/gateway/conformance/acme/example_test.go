@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// certmagic obtains a certificate, stores it and renews it; the gateway asks for it in each handshake. The issuer here is a
-// private authority in this process, so the example contacts no host.
+// certmagic obtains a certificate, stores it and renews it; the gateway asks for it in each handshake. The issuer here
+// is a private authority in this process, so the example contacts no host.
 func Example_certmagic() {
 	dir, err := os.MkdirTemp("", "certificates")
 	if err != nil {
@@ -72,9 +72,9 @@ func Example_certmagic() {
 	// Output: welcome, from [shop.example.com], signed by Example CA
 }
 
-// With a public authority the gateway must listen before a certificate is ordered, since the authority validates the name by
-// connecting to it: on port 443 (TLS-ALPN-01), which GetCertificate answers, or on port 80 (HTTP-01), which takes a route.
-// This example is compiled but not run.
+// With a public authority the gateway must listen before a certificate is ordered, since the authority validates the
+// name by connecting to it: on port 443 (TLS-ALPN-01), which GetCertificate answers, or on port 80 (HTTP-01), which
+// takes a route. This example is compiled but not run.
 func Example_letsEncrypt() {
 	// Renewals use certmagic's defaults, so the account is set there.
 	certmagic.DefaultACME.CA = certmagic.LetsEncryptStagingCA
@@ -83,14 +83,19 @@ func Example_letsEncrypt() {
 	issuer := magic.Issuers[0].(*certmagic.ACMEIssuer)
 
 	routes, err := gateway.NewRoutes(gateway.Spec{
-		Listeners: []gateway.Listener{{Name: "http", Addr: ":80"}, {Name: "https", Addr: ":443", TLS: &gateway.ServerTLS{}}},
+		Listeners: []gateway.Listener{
+			{Name: "http", Addr: ":80"},
+			{Name: "https", Addr: ":443", TLS: &gateway.ServerTLS{}},
+		},
 		Routes: []gateway.Route{
 			{
-				Name: "challenges", Listeners: []string{"http"}, Matches: []gateway.Match{{Prefix: "/.well-known/acme-challenge"}},
-				Handler: issuer.HTTPChallengeHandler(http.NotFoundHandler()),
+				Name:      "challenges",
+				Listeners: []string{"http"},
+				Matches:   []gateway.Match{{Prefix: "/.well-known/acme-challenge"}},
+				Handler:   issuer.HTTPChallengeHandler(http.NotFoundHandler()),
 			},
-			// Routes with Hosts are tried before those without, whatever their paths. If this one gets Hosts, "challenges" needs
-			// the same, or HTTP-01 is redirected and fails.
+			// Routes with Hosts are tried before those without, whatever their paths. If this one gets Hosts,
+			// "challenges" needs the same, or HTTP-01 is redirected and fails.
 			{Name: "to-https", Listeners: []string{"http"}, Redirect: &gateway.Redirect{Scheme: "https"}},
 			{Name: "shop", Listeners: []string{"https"}, Backends: []gateway.Backend{{Addrs: []string{"127.0.0.1:8080"}}}},
 		},

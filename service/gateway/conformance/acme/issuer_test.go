@@ -38,14 +38,19 @@ func newPrivateIssuer() *privateIssuer {
 
 func (*privateIssuer) IssuerKey() string { return "private" }
 
-func (i *privateIssuer) Issue(_ context.Context, request *x509.CertificateRequest) (*certmagic.IssuedCertificate, error) {
+func (i *privateIssuer) Issue(
+	_ context.Context, request *x509.CertificateRequest,
+) (*certmagic.IssuedCertificate, error) {
 	template := &x509.Certificate{
 		DNSNames: request.DNSNames, NotBefore: time.Now().Add(-time.Minute), NotAfter: time.Now().Add(12 * time.Hour),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
-	der, err := x509.CreateCertificate(rand.Reader, template, i.authority.Leaf, request.PublicKey, i.authority.PrivateKey)
+	der, err := x509.CreateCertificate(rand.Reader, template, i.authority.Leaf, request.PublicKey,
+		i.authority.PrivateKey)
 	if err != nil {
 		return nil, err
 	}
-	return &certmagic.IssuedCertificate{Certificate: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})}, nil
+	return &certmagic.IssuedCertificate{
+		Certificate: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}),
+	}, nil
 }

@@ -58,7 +58,8 @@ func TestMetadataAndTrailers(t *testing.T) {
 	})
 }
 
-// In the tests of streams each side waits until the other has its last message, so a gateway that buffers makes them hang.
+// In the tests of streams each side waits until the other has its last message, so a gateway that buffers makes them
+// hang.
 
 func TestServerStream(t *testing.T) {
 	forEachTransport(t, func(t *testing.T, over transport) {
@@ -138,8 +139,8 @@ func TestBidirectionalStream(t *testing.T) {
 	})
 }
 
-// The client never closes its side. Without a message the server's status is in its only HEADERS frame, which must also end the
-// stream towards the client.
+// The client never closes its side. Without a message the server's status is in its only HEADERS frame, which must also
+// end the stream towards the client.
 func TestErrorStatus(t *testing.T) {
 	want, err := status.New(codes.FailedPrecondition, "100% später\n").WithDetails(wrapperspb.String("detail"))
 	require.NoError(t, err)
@@ -157,7 +158,8 @@ func TestErrorStatus(t *testing.T) {
 				requireMessage(t, stream, "partial")
 			}
 			_, err := receiveText(stream)
-			require.True(t, proto.Equal(want.Proto(), status.Convert(err).Proto()), "after %d messages: %v", messages, err)
+			require.True(t, proto.Equal(want.Proto(), status.Convert(err).Proto()), "after %d messages: %v",
+				messages, err)
 			require.Equal(t, []string{"yes"}, stream.Trailer()["late"])
 		}
 	})
@@ -198,8 +200,8 @@ func TestDeadlineExceeded(t *testing.T) {
 	})
 }
 
-// The cancelled call must end at the server as cancelled, never as if the client had sent all it had, and must not disturb a
-// call that shares its connections.
+// The cancelled call must end at the server as cancelled, never as if the client had sent all it had, and must not
+// disturb a call that shares its connections.
 func TestCancellation(t *testing.T) {
 	forEachTransport(t, func(t *testing.T, over transport) {
 		ended := make(chan error, 2)

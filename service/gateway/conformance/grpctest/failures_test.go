@@ -21,10 +21,14 @@ func TestGatewayErrors(t *testing.T) {
 		})
 		conn := dialGateway(t, over, startGateway(t, compileRoutes(t, over.newListener(t),
 			gateway.Route{
-				Name: "empty", Matches: []gateway.Match{{Prefix: "/test.Empty"}}, Backends: []gateway.Backend{{Service: "default/none"}},
+				Name:     "empty",
+				Matches:  []gateway.Match{{Prefix: "/test.Empty"}},
+				Backends: []gateway.Backend{{Service: "default/none"}},
 			},
 			gateway.Route{
-				Name: "slow", Matches: []gateway.Match{{Prefix: "/test.Slow"}}, Timeouts: gateway.Timeouts{Request: 20 * time.Millisecond},
+				Name:     "slow",
+				Matches:  []gateway.Match{{Prefix: "/test.Slow"}},
+				Timeouts: gateway.Timeouts{Request: 20 * time.Millisecond},
 				Backends: []gateway.Backend{{Addrs: []string{hanging.addr.String()}, TLS: over.newBackendTLS(t)}},
 			},
 		)))
@@ -44,7 +48,10 @@ func TestServerDiesInMidStream(t *testing.T) {
 	forEachTransport(t, func(t *testing.T, over transport) {
 		s := startServer(t, over, echoMessages)
 		backend := gateway.Backend{Addrs: []string{s.addr.String()}, TLS: over.newBackendTLS(t)}
-		routes := compileRoutes(t, over.newListener(t), gateway.Route{Name: "echo", Backends: []gateway.Backend{backend}})
+		routes := compileRoutes(t, over.newListener(t), gateway.Route{
+			Name:     "echo",
+			Backends: []gateway.Backend{backend},
+		})
 		stream := openStream(t, testContext(t), dialGateway(t, over, startGateway(t, routes)), bidirectional)
 		require.NoError(t, sendText(stream, "before"))
 		requireMessage(t, stream, "before")

@@ -66,9 +66,12 @@ type server struct {
 
 func startServer(t *testing.T, over transport, handle func(grpc.ServerStream) error) server {
 	t.Helper()
-	options := []grpc.ServerOption{grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error { return handle(stream) })}
+	options := []grpc.ServerOption{grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
+		return handle(stream)
+	})}
 	if over.back != nil {
-		options = append(options, grpc.Creds(credentials.NewServerTLSFromCert(new(issueCertificate(t, over.back, backendHost)))))
+		options = append(options,
+			grpc.Creds(credentials.NewServerTLSFromCert(new(issueCertificate(t, over.back, backendHost)))))
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -106,7 +109,10 @@ func compileRoutes(t *testing.T, l gateway.Listener, routes ...gateway.Route) *g
 
 func startGateway(t *testing.T, routes *gateway.Routes) *gateway.Gateway {
 	t.Helper()
-	g, err := gateway.Open(gateway.Config{Routes: routes, AccessLog: slog.New(reasonLogger{slog.NewTextHandler(t.Output(), nil)})})
+	g, err := gateway.Open(gateway.Config{
+		Routes:    routes,
+		AccessLog: slog.New(reasonLogger{slog.NewTextHandler(t.Output(), nil)}),
+	})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, g.Close()) })
 	return g
@@ -131,7 +137,8 @@ func dialGateway(t *testing.T, over transport, g *gateway.Gateway) *grpc.ClientC
 		security = credentials.NewClientTLSFromCert(over.front.Pool(), "")
 	}
 	conn, err := grpc.NewClient("passthrough:///"+g.Addr().String(),
-		grpc.WithTransportCredentials(security), grpc.WithAuthority(publicHost), grpc.WithDisableRetry(), grpc.WithNoProxy())
+		grpc.WithTransportCredentials(security), grpc.WithAuthority(publicHost), grpc.WithDisableRetry(),
+		grpc.WithNoProxy())
 	require.NoError(t, err)
 	t.Cleanup(func() { conn.Close() })
 	return conn
@@ -162,7 +169,9 @@ func awaitSignal(ctx context.Context, signal <-chan struct{}) error {
 	}
 }
 
-func callUnary(ctx context.Context, conn *grpc.ClientConn, method, text string, options ...grpc.CallOption) (string, error) {
+func callUnary(
+	ctx context.Context, conn *grpc.ClientConn, method, text string, options ...grpc.CallOption,
+) (string, error) {
 	var reply wrapperspb.StringValue
 	err := conn.Invoke(ctx, method, wrapperspb.String(text), &reply, options...)
 	return reply.GetValue(), err

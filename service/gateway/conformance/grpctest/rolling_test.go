@@ -21,8 +21,8 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// TestRollingChange replaces all endpoints and all routes, round after round, while clients call without a pause. No call may
-// fail or be applied twice, and a stream that began before the first round lives through all of them.
+// TestRollingChange replaces all endpoints and all routes, round after round, while clients call without a pause. No
+// call may fail or be applied twice, and a stream that began before the first round lives through all of them.
 func TestRollingChange(t *testing.T) {
 	forEachTransport(t, func(t *testing.T, over transport) {
 		r := startRollout(t, over)
@@ -98,28 +98,41 @@ func (r *rollout) startServer() *countingServer {
 
 // publishEndpoints gives each server a slice of its own, as each has another port.
 func (r *rollout) publishEndpoints(ready, terminating []*countingServer) {
-	service := clusterparts.Service{Namespace: "default", Name: "echo", Ports: []clusterparts.ServicePort{{Name: "grpc", Port: 50051}}}
+	service := clusterparts.Service{
+		Namespace: "default",
+		Name:      "echo",
+		Ports:     []clusterparts.ServicePort{{Name: "grpc", Port: 50051}},
+	}
 	for i, s := range slices.Concat(ready, terminating) {
 		service.Slices = append(service.Slices, &clusterparts.EndpointSlice{
 			Namespace: service.Namespace, Name: fmt.Sprint("echo-", s.addr.Port), Service: service.Name,
 			Ports: []clusterparts.EndpointPort{{Name: "grpc", Port: uint16(s.addr.Port)}},
 			Endpoints: []clusterparts.Endpoint{
-				{Addr: netip.MustParseAddr("127.0.0.1"), Ready: i < len(ready), Serving: true, Terminating: i >= len(ready)},
+				{
+					Addr:        netip.MustParseAddr("127.0.0.1"),
+					Ready:       i < len(ready),
+					Serving:     true,
+					Terminating: i >= len(ready),
+				},
 			},
 		})
 	}
 	require.NoError(r.t, r.gateway.SetService(service))
 }
 
-// replaceRoutes leaves no route of the previous version. In every third version the backend's settings differ, so that it cannot
-// keep its connections.
+// replaceRoutes leaves no route of the previous version. In every third version the backend's settings differ, so that
+// it cannot keep its connections.
 func (r *rollout) replaceRoutes(version int) {
 	backend := gateway.Backend{Service: "default/echo", TLS: r.over.newBackendTLS(r.t)}
 	if version%3 == 2 {
 		backend.Protocol = gateway.HTTP2
 	}
 	match := []gateway.Match{{Prefix: echoService}, {Path: echoMethod}}[version%2]
-	route := gateway.Route{Name: fmt.Sprint("v", version), Matches: []gateway.Match{match}, Backends: []gateway.Backend{backend}}
+	route := gateway.Route{
+		Name:     fmt.Sprint("v", version),
+		Matches:  []gateway.Match{match},
+		Backends: []gateway.Backend{backend},
+	}
 	require.NoError(r.t, r.gateway.SetRoutes(compileRoutes(r.t, r.listener, route)))
 }
 
@@ -127,11 +140,13 @@ func (r *rollout) replaceRoutes(version int) {
 func (r *rollout) awaitCalls(servers []*countingServer) {
 	for _, s := range servers {
 		want := s.calls.Load() + 10
-		require.Eventually(r.t, func() bool { return s.calls.Load() >= want }, patience, time.Millisecond, "calls at %v", s.addr)
+		require.Eventually(r.t, func() bool { return s.calls.Load() >= want }, patience, time.Millisecond,
+			"calls at %v", s.addr)
 	}
 }
 
-// startLoad makes unary calls and short streams on several connections, until stop is called, which returns their number.
+// startLoad makes unary calls and short streams on several connections, until stop is called, which returns their
+// number.
 func (r *rollout) startLoad() (stop func() int64) {
 	var (
 		clients   sync.WaitGroup

@@ -58,8 +58,8 @@ func (c Class) Name() string {
 // ID returns the number that stands for the class in maps.
 func (c Class) ID() uint32 { return c.Number<<familyShift | c.N }
 
-// VerdictMapName names the verdict map that leads to the class's chain. There are two, because every chain in a map must be
-// valid in every hook that uses the map.
+// VerdictMapName names the verdict map that leads to the class's chain. There are two, because every chain in a map
+// must be valid in every hook that uses the map.
 func (c Class) VerdictMapName() string {
 	if c.N&RecordsAffinity != 0 {
 		return "keepers"
@@ -94,14 +94,21 @@ func (c Class) Chain() nft.Chain {
 		for i := range in {
 			drawn = append(drawn, nft.Compare(nft.Ne, nft.R15, nft.U32(i)))
 		}
-		rules = append(rules, nft.Rule{ID: "slot", Exprs: nft.Concat(c.Match(), drawn, nft.Move(nft.R15, c.Words+2, nft.Mark), c.loadFrontendKey(nft.R0), []nft.Expr{
-			nft.MapGet("slots"+c.Suffix, nft.R0, c.valueReg),
-			c.DNAT(c.valueReg, c.valueReg+c.Words),
-		})})
+		rules = append(rules, nft.Rule{
+			ID: "slot",
+			Exprs: nft.Concat(c.Match(), drawn, nft.Move(nft.R15, c.Words+2, nft.Mark), c.loadFrontendKey(nft.R0),
+				[]nft.Expr{
+					nft.MapGet("slots"+c.Suffix, nft.R0, c.valueReg),
+					c.DNAT(c.valueReg, c.valueReg+c.Words),
+				}),
+		})
 	}
 	for i := min(n, in) - 1; i > 0; i-- { // after drawing an inline slot, choose among these
-		rules = append(rules, nft.Rule{ID: [...]string{1: "second", 2: "third"}[i], Exprs: nft.Concat(c.Match(), draw(nft.R0, i+1),
-			[]nft.Expr{nft.Compare(nft.Eq, nft.R0, nft.U32(i))}, c.dnatToInlineSlot(nft.Reg(i)))})
+		rules = append(rules, nft.Rule{
+			ID: [...]string{1: "second", 2: "third"}[i],
+			Exprs: nft.Concat(c.Match(), draw(nft.R0, i+1),
+				[]nft.Expr{nft.Compare(nft.Eq, nft.R0, nft.U32(i))}, c.dnatToInlineSlot(nft.Reg(i))),
+		})
 	}
 	return nft.Chain{Name: c.Name(), Rules: append(rules,
 		nft.Rule{ID: "first", Exprs: append(c.Match(), c.dnatToInlineSlot(0)...)},

@@ -30,13 +30,15 @@
 // There are no other verdict maps, and classes has just one element for each number of slots in use, because the kernel
 // walks a whole verdict map when one of its elements changes.
 //
-// The first packet of a connection finds its class in services. The class's chain draws a slot and looks it up in slots;
-// if it is not there, the chain uses an inline slot. So if a change between the two lookups removes the slot, the packet
-// still reaches an existing endpoint. A lookup can even miss an element that is being replaced, so each lookup in services
-// is tried twice. A packet for a frontend in ports that finds no endpoint is dropped, and the client retransmits it. No
-// packet for a VIP leaves untranslated, because the client's retries would follow its conntrack entry.
+// The first packet of a connection finds its class in services. The class's chain draws a slot and looks it up in
+// slots; if it is not there, the chain uses an inline slot. So if a change between the two lookups removes the slot,
+// the packet still reaches an existing endpoint. A lookup can even miss an element that is being replaced, so each
+// lookup in services is tried twice. A packet for a frontend in ports that finds no endpoint is dropped, and the client
+// retransmits it. No packet for a VIP leaves untranslated, because the client's retries would follow its conntrack
+// entry.
 //
 // With session affinity, the chain first looks up the client in affinity. The endpoint ID there, a digest of frontend
-// and endpoint, is valid only while it is in seats. Removing an endpoint thus invalidates its clients' entries in the same
-// transaction, without a search. The endpoint of each new connection is recorded after translation, however it was chosen.
+// and endpoint, is valid only while it is in seats. Removing an endpoint thus invalidates its clients' entries in the
+// same transaction, without a search. The endpoint of each new connection is recorded after translation, however it was
+// chosen.
 package rules

@@ -51,8 +51,8 @@ func (f *Family) loadFrontendKey(at nft.Reg) []nft.Expr {
 	return []nft.Expr{f.DstAddr(at), nft.LoadMeta(nft.L4Proto, at+f.Words), nft.DstPort(at + f.Words + 1)}
 }
 
-// loadOriginalKey loads the frontend's key at R0 for a connection that is translated already. It uses R6 and R7. nft cannot load a
-// listing with "ct original proto-dst" in a key, so the port is moved behind a decoy.
+// loadOriginalKey loads the frontend's key at R0 for a connection that is translated already. It uses R6 and R7. nft
+// cannot load a listing with "ct original proto-dst" in a key, so the port is moved behind a decoy.
 func (f *Family) loadOriginalKey() []nft.Expr {
 	port := []nft.Expr{nft.LoadCt(nft.CtDstPort, nft.R7)}
 	return nft.Concat(port, nft.Move(nft.R7, f.Words+1, nft.DstPort), []nft.Expr{

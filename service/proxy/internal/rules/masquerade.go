@@ -32,8 +32,8 @@ func (f *Family) masqueradeChains(podNetworks []netip.Prefix) []nft.Chain {
 		{ID: "hairpin", Exprs: nft.Concat(f.Match(), []nft.Expr{
 			f.SrcAddr(nft.R0), f.DstAddr(f.Words), nft.InSet("hairpin"+f.Suffix, nft.R0), nft.Masquerade,
 		})},
-		// The source of the node's own connections was chosen for the route to the frontend, not to the endpoint. They have
-		// no input interface, which is the cheaper test; before Linux 5.7 no packet has one in this hook.
+		// The source of the node's own connections was chosen for the route to the frontend, not to the endpoint. They
+		// have no input interface, which is the cheaper test; before Linux 5.7 no packet has one in this hook.
 		{ID: "own", Exprs: nft.Concat(f.Match(), []nft.Expr{
 			nft.LoadMeta(nft.IIf, nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U32(0)),
 			nft.SrcAddrType(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U32(nft.AddrLocal)),
@@ -41,13 +41,24 @@ func (f *Family) masqueradeChains(podNetworks []netip.Prefix) []nft.Chain {
 			nft.Masquerade,
 		})},
 	}
-	// An endpoint on another node would reply directly to the client. Pods need no masquerading for VIPs, which their own
-	// node translates.
-	elsewhere := []nft.Expr{f.DstAddr(nft.R0), f.DstAddr(f.Words), nft.NotInSet("hairpin"+f.Suffix, nft.R0), nft.Masquerade}
-	toVIP := nft.Chain{Name: "to-vip" + f.Suffix, Rules: append([]nft.Rule{f.skipForeignRule(f.loadOriginalKey())}, common...)}
+	// An endpoint on another node would reply directly to the client. Pods need no masquerading for VIPs, which their
+	// own node translates.
+	elsewhere := []nft.Expr{
+		f.DstAddr(nft.R0),
+		f.DstAddr(f.Words),
+		nft.NotInSet("hairpin"+f.Suffix, nft.R0),
+		nft.Masquerade,
+	}
+	toVIP := nft.Chain{
+		Name:  "to-vip" + f.Suffix,
+		Rules: append([]nft.Rule{f.skipForeignRule(f.loadOriginalKey())}, common...),
+	}
 	if slices.ContainsFunc(podNetworks, func(p netip.Prefix) bool { return FamilyOf(p.Addr()) == f }) {
 		outside := []nft.Expr{f.SrcAddr(nft.R0), nft.NotInSet("inside"+f.Suffix, nft.R0)}
-		toVIP.Rules = append(toVIP.Rules, nft.Rule{ID: "from-outside", Exprs: nft.Concat(f.Match(), outside, elsewhere)})
+		toVIP.Rules = append(toVIP.Rules, nft.Rule{
+			ID:    "from-outside",
+			Exprs: nft.Concat(f.Match(), outside, elsewhere),
+		})
 	}
 	return []nft.Chain{
 		toVIP,

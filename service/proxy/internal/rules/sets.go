@@ -7,7 +7,12 @@ import (
 )
 
 // Sets holds the sets of Table by family and index, for building deltas.
-var Sets = map[*Family][]nft.Set{V4: V4.setDefinitions(), V6: V6.setDefinitions(), V4External: V4External.setDefinitions(), V6External: V6External.setDefinitions()}
+var Sets = map[*Family][]nft.Set{
+	V4:         V4.setDefinitions(),
+	V6:         V6.setDefinitions(),
+	V4External: V4External.setDefinitions(),
+	V6External: V6External.setDefinitions(),
+}
 
 // Indexes into the slices of Sets.
 const (
@@ -53,7 +58,13 @@ func (f *Family) setDefinitions() []nft.Set {
 		{Name: "ranges" + f.Suffix, Key: append(slices.Clip(frontend), f.AddrType), Interval: true},
 		{Name: "keeps" + f.Suffix, Key: frontend, Data: []nft.Type{nft.TypeMark, nft.TypeMark, nft.TypeMark}},
 		{Name: "foreign" + f.Suffix, Key: frontend},
-		{Name: "affinity" + f.Suffix, Key: []nft.Type{nft.TypeMark, nft.TypeMark, nft.TypeMark, nft.TypeMark}, Data: []nft.Type{nft.TypeIPv6},
-			Dynamic: true, Timeouts: true, Size: MaxAffinityEntries},
+		{
+			Name:     "affinity" + f.Suffix,
+			Key:      []nft.Type{nft.TypeMark, nft.TypeMark, nft.TypeMark, nft.TypeMark},
+			Data:     []nft.Type{nft.TypeIPv6},
+			Dynamic:  true,
+			Timeouts: true,
+			Size:     MaxAffinityEntries,
+		},
 	}...)
 }

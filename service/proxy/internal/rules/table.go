@@ -8,8 +8,9 @@ import (
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
 
-// dropInvalidRules drop packets from local endpoints and pod networks that conntrack finds invalid, mostly for being out of window.
-// They would reach the client untranslated, and its reset for the unknown connection would break the real one.
+// dropInvalidRules drop packets from local endpoints and pod networks that conntrack finds invalid, mostly for being
+// out of window. They would reach the client untranslated, and its reset for the unknown connection would break the
+// real one.
 func (f *Family) dropInvalidRules() []nft.Rule {
 	return []nft.Rule{
 		{ID: "endpoint" + f.Suffix, Exprs: nft.Concat(f.Match(), []nft.Expr{
@@ -23,7 +24,8 @@ func (f *Family) dropInvalidRules() []nft.Rule {
 func (f *Family) dispatchRules() []nft.Rule {
 	key := nft.Concat(f.Match(), f.loadFrontendKey(nft.R0))
 	known := nft.InSet("ports"+f.Suffix, nft.R0) // also counts the connection
-	toClass := nft.Concat([]nft.Expr{nft.MapGet("services"+f.Suffix, nft.R0, f.valueReg)}, nft.Move(f.valueReg, nft.R15, nft.Mark),
+	toClass := nft.Concat([]nft.Expr{nft.MapGet("services"+f.Suffix, nft.R0, f.valueReg)},
+		nft.Move(f.valueReg, nft.R15, nft.Mark),
 		[]nft.Expr{nft.VerdictMap("classes", nft.R15)})
 	rules := []nft.Rule{
 		{ID: "choose" + f.Suffix, Exprs: nft.Concat(key, []nft.Expr{known}, toClass)},
@@ -43,12 +45,17 @@ func (f *Family) dispatchRules() []nft.Rule {
 			f.DstAddr(nft.R0), nft.InSet(set+f.Suffix, nft.R0), nft.Goto("refuse"),
 		})}
 	}
-	return append(rules, rejectUnknownPort("vips"), f.skipForeignRule(f.loadFrontendKey(nft.R0)), rejectUnknownPort("virtual"))
+	return append(rules, rejectUnknownPort("vips"), f.skipForeignRule(f.loadFrontendKey(nft.R0)),
+		rejectUnknownPort("virtual"))
 }
 
-// skipForeignRule exempts another proxy's frontends from the rules for the ranges of VIPs. loadKey loads the frontend at R0.
+// skipForeignRule exempts another proxy's frontends from the rules for the ranges of VIPs. loadKey loads the frontend
+// at R0.
 func (f *Family) skipForeignRule(loadKey []nft.Expr) nft.Rule {
-	return nft.Rule{ID: "foreign" + f.Suffix, Exprs: nft.Concat(f.Match(), loadKey, []nft.Expr{nft.InSet("foreign"+f.Suffix, nft.R0), nft.Accept})}
+	return nft.Rule{
+		ID:    "foreign" + f.Suffix,
+		Exprs: nft.Concat(f.Match(), loadKey, []nft.Expr{nft.InSet("foreign"+f.Suffix, nft.R0), nft.Accept}),
+	}
 }
 
 // externalClientRule sends external clients to the external variant, if the frontend has one.
@@ -71,19 +78,32 @@ func (f *Family) sourceRangeRule() nft.Rule {
 // translated back, so it is addressed to the node, which would answer with a reset.
 const InvalidInputChain = "invalid-here"
 
-// invalidResetChain guards the same connections if the endpoint is in no set: it drops the node's reset, which belongs to no
-// tracked connection. Resets that refuse or abort a connection also have the ACK flag, and pass.
+// invalidResetChain guards the same connections if the endpoint is in no set: it drops the node's reset, which belongs
+// to no tracked connection. Resets that refuse or abort a connection also have the ACK flag, and pass.
 func invalidResetChain() nft.Chain {
 	const flagsOffset, onlyRST = 13, "\x04"
-	return nft.Chain{Name: "invalid-reset", Type: nft.Filter, Hook: nft.Output, Priority: nft.PriorityInvalid, Rules: []nft.Rule{
-		{ID: "reset", Exprs: nft.Concat(nft.MatchCtBits(nft.CtState, nft.StateInvalid), nft.MatchProto(nft.ProtoTCP), []nft.Expr{
-			nft.LoadPayload(nft.TransportHeader, flagsOffset, 1, nft.R0), nft.Compare(nft.Eq, nft.R0, onlyRST), nft.Count, nft.Drop,
-		})},
-	}}
+	return nft.Chain{
+		Name:     "invalid-reset",
+		Type:     nft.Filter,
+		Hook:     nft.Output,
+		Priority: nft.PriorityInvalid,
+		Rules: []nft.Rule{
+			{
+				ID: "reset",
+				Exprs: nft.Concat(nft.MatchCtBits(nft.CtState, nft.StateInvalid), nft.MatchProto(nft.ProtoTCP),
+					[]nft.Expr{
+						nft.LoadPayload(nft.TransportHeader, flagsOffset, 1, nft.R0),
+						nft.Compare(nft.Eq, nft.R0, onlyRST),
+						nft.Count,
+						nft.Drop,
+					}),
+			},
+		},
+	}
 }
 
-// RequiredLayout returns the part of Table that an existing table must have to be updated in place. Tables of earlier releases
-// differ in the rest, on which none of their elements depend.
+// RequiredLayout returns the part of Table that an existing table must have to be updated in place. Tables of earlier
+// releases differ in the rest, on which none of their elements depend.
 func RequiredLayout(name string) *nft.Plan {
 	p := Table(name, nil)
 	p.Sets = slices.DeleteFunc(p.Sets, func(s nft.Set) bool { return strings.HasPrefix(s.Name, "foreign") })
@@ -107,7 +127,8 @@ func Table(name string, podNetworks []netip.Prefix) *nft.Plan {
 		sets = append(sets, f.setDefinitions()...)
 	}
 	inside := nft.Concat(V4.dispatchRules(), V6.dispatchRules())
-	remember, ranged := []nft.Rule{V4.recordAffinityRule(), V6.recordAffinityRule()}, []nft.Rule{V4.sourceRangeRule(), V6.sourceRangeRule()}
+	remember := []nft.Rule{V4.recordAffinityRule(), V6.recordAffinityRule()}
+	ranged := []nft.Rule{V4.sourceRangeRule(), V6.sourceRangeRule()}
 	return &nft.Plan{
 		Table: name,
 		Sets:  append(sets, classes, keepers),
@@ -117,17 +138,33 @@ func Table(name string, podNetworks []netip.Prefix) *nft.Plan {
 				{ID: "rest", Exprs: []nft.Expr{nft.RejectUnreachable}},
 			}},
 			{Name: "prerouting", Type: nft.Nat, Hook: nft.Prerouting, Priority: nft.PriorityDNAT,
-				Rules: nft.Concat(ranged, []nft.Rule{V4External.externalClientRule(), V6External.externalClientRule()}, inside)},
+				Rules: nft.Concat(ranged, []nft.Rule{V4External.externalClientRule(), V6External.externalClientRule()},
+					inside)},
 			{Name: "outside" + V4External.Suffix, Rules: V4External.dispatchRules()},
 			{Name: "outside" + V6External.Suffix, Rules: V6External.dispatchRules()},
 			{Name: "output", Type: nft.Nat, Hook: nft.Output, Priority: nft.PriorityDNAT, Rules: nft.Concat(ranged, inside)},
 			{Name: "invalid-from", Rules: nft.Concat(V4.dropInvalidRules(), V6.dropInvalidRules())},
-			{Name: "invalid", Type: nft.Filter, Hook: nft.Forward, Priority: nft.PriorityInvalid, Rules: []nft.Rule{ // sees every forwarded packet
-				{ID: "state", Exprs: nft.Concat(nft.MatchCtBits(nft.CtState, nft.StateInvalid), []nft.Expr{nft.Goto("invalid-from")})},
+			{Name: "invalid", Type: nft.Filter, Hook: nft.Forward, Priority: nft.PriorityInvalid, Rules: []nft.Rule{
+				// Sees every forwarded packet.
+				{
+					ID: "state",
+					Exprs: nft.Concat(nft.MatchCtBits(nft.CtState, nft.StateInvalid),
+						[]nft.Expr{nft.Goto("invalid-from")}),
+				},
 			}},
-			{Name: InvalidInputChain, Type: nft.Filter, Hook: nft.Input, Priority: nft.PriorityInvalid, Rules: []nft.Rule{
-				{ID: "state", Exprs: nft.Concat(nft.MatchCtBits(nft.CtState, nft.StateInvalid), nft.MatchProto(nft.ProtoTCP), []nft.Expr{nft.Goto("invalid-from")})},
-			}},
+			{
+				Name:     InvalidInputChain,
+				Type:     nft.Filter,
+				Hook:     nft.Input,
+				Priority: nft.PriorityInvalid,
+				Rules: []nft.Rule{
+					{
+						ID: "state",
+						Exprs: nft.Concat(nft.MatchCtBits(nft.CtState, nft.StateInvalid), nft.MatchProto(nft.ProtoTCP),
+							[]nft.Expr{nft.Goto("invalid-from")}),
+					},
+				},
+			},
 			invalidResetChain(),
 			// These translate nothing. They have type nat in order to see only the first packet of a connection.
 			{Name: "remember-here", Type: nft.Nat, Hook: nft.Input, Priority: nft.PriorityAffinity, Rules: remember},

@@ -1,4 +1,5 @@
-// Command shop is the Go service of the test. It repeats no request to Redis, and one to PostgreSQL only on a connection that was idle.
+// Command shop is the Go service of the test. It repeats no request to Redis, and one to PostgreSQL only on a
+// connection that was idle.
 //
 //	shop migrate    the init container: makes the table, and leaves a note
 //	shop counter    the sidecar: counts orders in Redis
@@ -47,7 +48,9 @@ func main() {
 		}
 		handle("/healthz", func(*http.Request) (string, error) { return "", nil })
 		handle("PUT /api/orders/{id}", takeOrder)
-		handle("GET /api/orders", func(*http.Request) (string, error) { return query("SELECT count(*) || ' ' || sum(id) FROM orders") })
+		handle("GET /api/orders", func(*http.Request) (string, error) {
+			return query("SELECT count(*) || ' ' || sum(id) FROM orders")
+		})
 		serve(":8080")
 	}
 }

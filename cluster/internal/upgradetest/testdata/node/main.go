@@ -1,5 +1,6 @@
-// Node is an application that compiles with each release. Its arguments are a cluster.Config as JSON, the address of its API, and the
-// directory of its certificates or "". With the arguments "pod" and a file it is a pod, which notes its start there.
+// Node is an application that compiles with each release. Its arguments are a cluster.Config as JSON, the address of
+// its API, and the directory of its certificates or "". With the arguments "pod" and a file it is a pod, which notes
+// its start there.
 package main
 
 import (
@@ -87,10 +88,17 @@ func listValues(ctx context.Context, n *cluster.Node, _ string) (any, error) {
 
 func scaleSet(ctx context.Context, n *cluster.Node, replicas string) (any, error) {
 	web, dir := clusterparts.Labels{"app": "web"}, must(os.Getwd())
-	pod := workload.Pod{Labels: web, Command: []string{dir + "/pod", "pod", dir + "/starts"}, Ports: []clusterparts.PodPort{{Name: "http", Port: 8000}}}
+	pod := workload.Pod{
+		Labels:  web,
+		Command: []string{dir + "/pod", "pod", dir + "/starts"},
+		Ports:   []clusterparts.PodPort{{Name: "http", Port: 8000}},
+	}
 	must(n.Sets.Put(ctx, "default/web", workload.Set{Replicas: must(strconv.Atoi(replicas)), Pod: pod}))
 	must(n.Sets.Wait(ctx, "default/web"))
-	must(n.Services.Put(ctx, "default/web", clusterparts.Service{Selector: web, Ports: []clusterparts.ServicePort{{Name: "http", Port: 8000}}}))
+	must(n.Services.Put(ctx, "default/web", clusterparts.Service{
+		Selector: web,
+		Ports:    []clusterparts.ServicePort{{Name: "http", Port: 8000}},
+	}))
 	return "", n.WaitRevision(ctx, n.Store.Revision())
 }
 

@@ -24,7 +24,10 @@ func main() {
 
 func run() error {
 	mgr, err := ctrl.NewManager(ctrl.GetConfigOrDie(), ctrl.Options{
-		LeaderElection: true, LeaderElectionID: "sites", HealthProbeBindAddress: ":8081", WebhookServer: webhook.NewServer(webhook.Options{CertDir: "/certs"}),
+		LeaderElection:         true,
+		LeaderElectionID:       "sites",
+		HealthProbeBindAddress: ":8081",
+		WebhookServer:          webhook.NewServer(webhook.Options{CertDir: "/certs"}),
 	})
 	if err != nil {
 		return err

@@ -49,12 +49,24 @@ func (Runner) NewCluster(ctx context.Context, t testing.TB, opts ...config.Clust
 	}
 	for i, peer := range peers {
 		name := fmt.Sprint("n", i)
-		m := &member{cluster: c, api: etcdapi.Config{Listen: freeAddress(), ClientURLs: urls, PasswordCost: 4}, node: raftstore.Config{
-			Name: name, Dir: t.TempDir(), Listen: peer, Join: peers, BootstrapExpect: len(peers), Quota: cfg.QuotaBackendBytes,
-			HeartbeatTimeout: 300 * time.Millisecond, // for leases of 2 s
-		}}
+		m := &member{
+			cluster: c,
+			api:     etcdapi.Config{Listen: freeAddress(), ClientURLs: urls, PasswordCost: 4},
+			node: raftstore.Config{
+				Name:             name,
+				Dir:              t.TempDir(),
+				Listen:           peer,
+				Join:             peers,
+				BootstrapExpect:  len(peers),
+				Quota:            cfg.QuotaBackendBytes,
+				HeartbeatTimeout: 300 * time.Millisecond, // for leases of 2 s
+			},
+		}
 		cert, key, err := ca.Issue(name, time.Hour)
-		secured := &tls.Config{Certificates: []tls.Certificate{must(tls.X509KeyPair(cert, must(key, err)))}, RootCAs: ca.Pool()}
+		secured := &tls.Config{
+			Certificates: []tls.Certificate{must(tls.X509KeyPair(cert, must(key, err)))},
+			RootCAs:      ca.Pool(),
+		}
 		if cfg.PeerTLS != config.NoTLS {
 			m.node.TLS = secured
 		}

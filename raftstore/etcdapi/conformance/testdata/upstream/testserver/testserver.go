@@ -21,7 +21,13 @@ func NewTestConfig(testing.TB) *embed.Config { return &embed.Config{} }
 
 // RunEtcd returns a client of a new store. The tests count its calls through the recorders.
 func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
-	store, err := raftstore.Open(raftstore.Config{Name: "n", Dir: "data", FS: disk.New(), BootstrapExpect: 1, HeartbeatTimeout: 300 * time.Millisecond})
+	store, err := raftstore.Open(raftstore.Config{
+		Name:             "n",
+		Dir:              "data",
+		FS:               disk.New(),
+		BootstrapExpect:  1,
+		HeartbeatTimeout: 300 * time.Millisecond,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -43,7 +43,8 @@ func recordOf(site *webv1.Site) *corev1.ConfigMap {
 }
 
 func (r *SiteReconciler) finalizeSite(ctx context.Context, site *webv1.Site) error {
-	if err := client.IgnoreNotFound(r.Delete(ctx, recordOf(site))); err != nil || !controllerutil.RemoveFinalizer(site, finalizer) {
+	err := client.IgnoreNotFound(r.Delete(ctx, recordOf(site)))
+	if err != nil || !controllerutil.RemoveFinalizer(site, finalizer) {
 		return err
 	}
 	return r.Update(ctx, site)
@@ -63,6 +64,8 @@ func (r *SiteReconciler) deploySite(ctx context.Context, site *webv1.Site) error
 		return err
 	}
 	site.Status.Ready = d.Status.ReadyReplicas
-	site.Status.Stalled = slices.ContainsFunc(d.Status.Conditions, func(c appsv1.DeploymentCondition) bool { return c.Reason == "ProgressDeadlineExceeded" })
+	site.Status.Stalled = slices.ContainsFunc(d.Status.Conditions, func(c appsv1.DeploymentCondition) bool {
+		return c.Reason == "ProgressDeadlineExceeded"
+	})
 	return r.Status().Update(ctx, site)
 }

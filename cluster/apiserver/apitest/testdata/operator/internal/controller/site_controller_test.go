@@ -14,7 +14,10 @@ import (
 )
 
 func newSite(namespace, image string) *webv1.Site {
-	return &webv1.Site{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "shop"}, Spec: webv1.SiteSpec{Image: image}}
+	return &webv1.Site{
+		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "shop"},
+		Spec:       webv1.SiteSpec{Image: image},
+	}
 }
 
 func reload(t *testing.T, c client.Client, o client.Object) error {
@@ -38,7 +41,8 @@ func TestWebhooks(t *testing.T) {
 	if site.Spec.Host != "shop.example.com" {
 		t.Errorf("the default host is %q", site.Spec.Host)
 	}
-	if err := c.Patch(t.Context(), site, client.RawPatch(types.MergePatchType, []byte(`{"spec": {"host": "other"}}`))); !apierrors.IsForbidden(err) {
+	err := c.Patch(t.Context(), site, client.RawPatch(types.MergePatchType, []byte(`{"spec": {"host": "other"}}`)))
+	if !apierrors.IsForbidden(err) {
 		t.Errorf("another host: %v", err)
 	}
 }

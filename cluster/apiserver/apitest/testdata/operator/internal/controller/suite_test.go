@@ -28,7 +28,11 @@ func TestMain(m *testing.M) {
 // startOperator serves the webhooks on a port, as with envtest. It returns an administrator's client.
 func startOperator(t *testing.T) client.Client {
 	env := startCluster(t)
-	server := webhook.NewServer(webhook.Options{Host: env.Webhooks.Host, Port: env.Webhooks.Port, CertDir: env.Webhooks.CertDir})
+	server := webhook.NewServer(webhook.Options{
+		Host:    env.Webhooks.Host,
+		Port:    env.Webhooks.Port,
+		CertDir: env.Webhooks.CertDir,
+	})
 	c := startManager(t, env, server)
 	eventually(t, "the webhooks are served", func() bool { return server.StartedChecker()(nil) == nil })
 	return c
@@ -57,7 +61,9 @@ func startManager(t *testing.T, env *apitest.Env, webhooks webhook.Server) clien
 	cfg := rest.CopyConfig(env.REST)
 	cfg.Impersonate.UserName = "system:serviceaccount:system:controller-manager"
 	mgr, err := ctrl.NewManager(cfg, ctrl.Options{
-		WebhookServer: webhooks, Metrics: metrics.Options{BindAddress: "0"}, Controller: config.Controller{SkipNameValidation: new(true)},
+		WebhookServer: webhooks,
+		Metrics:       metrics.Options{BindAddress: "0"},
+		Controller:    config.Controller{SkipNameValidation: new(true)},
 	})
 	must(t, err)
 	must(t, (&SiteReconciler{Client: mgr.GetClient()}).SetupWithManager(mgr))

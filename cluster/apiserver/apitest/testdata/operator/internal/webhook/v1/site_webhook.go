@@ -13,7 +13,8 @@ import (
 )
 
 func SetupSiteWebhookWithManager(mgr ctrl.Manager) error {
-	return ctrl.NewWebhookManagedBy(mgr, &webv1.Site{}).WithDefaulter(siteWebhook{}).WithValidator(siteWebhook{}).Complete()
+	return ctrl.NewWebhookManagedBy(mgr,
+		&webv1.Site{}).WithDefaulter(siteWebhook{}).WithValidator(siteWebhook{}).Complete()
 }
 
 type siteWebhook struct{}
